@@ -8,16 +8,16 @@
 pub mod daemon;
 pub mod demo;
 
-pub use peerage_base::{repeats, resolver};
+pub use peerage_base::{log_throttle, resolver};
 pub use peerage_cli as cli;
 pub use peerage_engines as engines;
 pub use peerage_guide as guide;
-pub use peerage_helper as hands;
+pub use peerage_helper as helper;
 pub use peerage_host as host;
 pub use peerage_mesh as mesh;
-pub use peerage_node::{admission, backup, door, feed, membership, node, notices, replica};
+pub use peerage_node::{admission, backup, feed, membership, node, notices, peer_auth, replica};
 pub use peerage_server::{api, http, monitoring};
-pub use peerage_services::{access, acme, apply, certs, challenges, guests, outside};
+pub use peerage_services::{access, acme, apply, certs, challenges, egress, guests};
 pub use peerage_store as store;
 pub use peerage_web as web;
 

@@ -4,14 +4,14 @@ use std::process::ExitCode;
 
 use peerage::cli::config::{ConfigCommand, Setting};
 use peerage::cli::{
-    self, AgentArgs, Command, CommandLine, Console, DemoArgs, GuideArgs, HandsArgs,
+    self, AgentArgs, Command, CommandLine, Console, DemoArgs, GuideArgs, HelperArgs,
 };
-use peerage::daemon::again::{self, ON_STDIN};
+use peerage::daemon::reexec::{self, ON_STDIN};
 use peerage::guide::{TOPICS, Topic};
 use peerage::host::config::{self, Config, ConfigError, Environment, Flags};
 use peerage::host::log;
 use peerage::store::StoreError;
-use peerage::{apply, daemon, demo, hands};
+use peerage::{apply, daemon, demo, helper};
 use peerage_proto::api::{ApiError, ErrorCode, Exit, text};
 use serde_json::Value;
 
@@ -20,13 +20,13 @@ const VERSION: &str = env!("PEERAGE_BUILD_VERSION");
 
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == apply::RENDER) {
-        return if apply::render_here().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        return if apply::render_main().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
-    if std::env::args_os().nth(1).is_some_and(|word| word == hands::PROBE) {
-        hands::probe_here();
+    if std::env::args_os().nth(1).is_some_and(|word| word == helper::PROBE) {
+        helper::probe_main();
         return ExitCode::SUCCESS;
     }
-    cli::answer_shell(config::client_socket(None, &environment()));
+    cli::handle_shell_completion(config::client_socket(None, &environment()));
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {
         Ok(line) => run(line),
         Err(exit) => exit,
@@ -49,34 +49,37 @@ fn run(line: CommandLine) -> Exit {
     ) = (&line.through, &line.command)
     {
         let error = ApiError::new(ErrorCode::BadRequest, "this command does not use an agent");
-        return console.end_of(Err(error.hint("leave out --node; the command applies to this host")));
+        return console
+            .end_of(Err(error.hint("leave out --node; the command applies to this host")));
     }
     match line.command {
-        None => cli::show_way_in(&mut console),
+        None => cli::print_quick_start(&mut console),
         Some(Command::Agent(args)) => {
             let flags = Flags { socket: line.socket, ..flags(args) };
-            match handed_over(flags).and_then(|flags| agent(&flags, &environment)) {
+            match resolve_join_token(flags).and_then(|flags| run_agent(&flags, &environment)) {
                 Err(error) if log::to_journal() => {
                     let hint = error.hint.map(|hint| format!(": {hint}")).unwrap_or_default();
-                    log::last_words(error.message + &hint);
+                    log::log_fatal(error.message + &hint);
                     error.code.exit()
                 }
                 outcome => console.end_of(outcome),
             }
         }
-        Some(Command::Hands(HandsArgs { config, listen })) => {
-            let file = config.unwrap_or_else(|| hands::FILE.into());
+        Some(Command::Hands(HelperArgs { config, listen })) => {
+            let file = config.unwrap_or_else(|| helper::FILE.into());
             // The helper logs to the journal, or to whoever started it.
             let _ = log::begin("info");
-            console.end_of(hands::serve(hands::Options { file, socket: listen }).map_err(failed))
+            console.end_of(
+                helper::serve(helper::Options { file, socket: listen }).map_err(to_api_error),
+            )
         }
         Some(Command::Demo(DemoArgs { nodes, once })) => {
-            console.end_of(demo::run(demo::Options { nodes, once }).map_err(failed))
+            console.end_of(demo::run(demo::Options { nodes, once }).map_err(to_api_error))
         }
-        Some(Command::Guide(GuideArgs { topic })) => read_guide(topic.as_deref(), &mut console),
+        Some(Command::Guide(GuideArgs { topic })) => print_guide(topic.as_deref(), &mut console),
         Some(Command::Config(ConfigCommand::Show { config })) => {
             let flags = Flags { config, socket: line.socket, ..Flags::default() };
-            let loaded = Config::load(&flags, &environment).map_err(misconfigured);
+            let loaded = Config::load(&flags, &environment).map_err(config_error);
             if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
                 console.warn(warning);
             }
@@ -96,14 +99,14 @@ fn run(line: CommandLine) -> Exit {
             };
             let folder = match folder {
                 Ok(folder) => folder,
-                Err(error) => return console.end_of(Err(misconfigured(error))),
+                Err(error) => return console.end_of(Err(config_error(error))),
             };
-            if let Err(exit) = cli::confirm_return(&args, &folder, &mut console) {
+            if let Err(exit) = cli::confirm_identity_restore(&args, &folder, &mut console) {
                 return exit;
             }
             let outcome = daemon::become_owner_with(&folder, &args.file)
-                .and_then(|()| daemon::bring_back(&folder, &args.file));
-            cli::show_return(outcome, &mut console)
+                .and_then(|()| daemon::restore_identity(&folder, &args.file));
+            cli::print_identity_restore(outcome, &mut console)
         }
         Some(command) => {
             let socket = config::client_socket(line.socket, &environment);
@@ -114,7 +117,7 @@ fn run(line: CommandLine) -> Exit {
                 Ok(runtime) => runtime.block_on(asking),
                 Err(error) => {
                     drop(asking);
-                    console.end_of(Err(failed(error.into())))
+                    console.end_of(Err(to_api_error(error.into())))
                 }
             }
         }
@@ -122,7 +125,7 @@ fn run(line: CommandLine) -> Exit {
 }
 
 /// Prints a topic of the guide, or lists the topics.
-fn read_guide(topic: Option<&str>, console: &mut Console) -> Exit {
+fn print_guide(topic: Option<&str>, console: &mut Console) -> Exit {
     let text = match topic {
         None => {
             let line = |topic: &Topic| format!("{:22}{}", topic.name, topic.about());
@@ -143,7 +146,7 @@ fn read_guide(topic: Option<&str>, console: &mut Console) -> Exit {
 
 /// Resolves the join token. `--join -` reads it from stdin. A token in the arguments is hidden by
 /// re-executing this process without it.
-fn handed_over(mut flags: Flags) -> Result<Flags, ApiError> {
+fn resolve_join_token(mut flags: Flags) -> Result<Flags, ApiError> {
     match flags.join.as_deref() {
         None => Ok(flags),
         Some(ON_STDIN) => {
@@ -152,9 +155,9 @@ fn handed_over(mut flags: Flags) -> Result<Flags, ApiError> {
                 ApiError::new(ErrorCode::BadRequest, message)
                     .hint("give what `peerage invite` printed on stdin, or use --join-file FILE")
             };
-            let bytes = again::token_on_stdin().map_err(|error| wrong(&error))?;
-            let read = text::decoded(bytes).map_err(|error| wrong(&error))?;
-            let token = text::one_word(&read);
+            let bytes = reexec::read_token_from_stdin().map_err(|error| wrong(&error))?;
+            let read = text::decode_text(bytes).map_err(|error| wrong(&error))?;
+            let token = text::join_wrapped_token(&read);
             if token.is_empty() {
                 return Err(wrong(&"stdin is empty"));
             }
@@ -162,7 +165,7 @@ fn handed_over(mut flags: Flags) -> Result<Flags, ApiError> {
             Ok(flags)
         }
         Some(token) => {
-            let error = again::with_token(token);
+            let error = reexec::reexec_with_token(token);
             let message = format!("cannot hide the Join Information from other users: {error}");
             Err(ApiError::new(ErrorCode::Failed, message).hint(
                 "put it into a file that only the agent's user reads, and use --join-file FILE",
@@ -171,8 +174,8 @@ fn handed_over(mut flags: Flags) -> Result<Flags, ApiError> {
     }
 }
 
-fn agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
-    let config = Config::load(flags, environment).map_err(misconfigured)?;
+fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
+    let config = Config::load(flags, environment).map_err(config_error)?;
     let level = log::begin(&config.log).map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, format!("log = {:?} is wrong: {error}", config.log))
             .hint("such as info, debug, or warn,peerage=debug")
@@ -185,11 +188,11 @@ fn agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
     let reload = move || {
         let new = Config::load(&flags, &environment).map_err(|error| error.to_string())?;
         level.change(&new.log).map_err(|error| format!("log = {:?} is wrong: {error}", new.log))?;
-        let told = in_force.told_of(&new);
+        let summary = in_force.reload_message(&new);
         in_force.log = new.log;
-        Ok(told)
+        Ok(summary)
     };
-    daemon::run(config, Box::new(reload)).map_err(failed)
+    daemon::run(config, Box::new(reload)).map_err(to_api_error)
 }
 
 /// Returns the environment variables that are valid UTF-8, as all of peerage's are.
@@ -207,7 +210,7 @@ fn flags(args: AgentArgs) -> Flags {
 }
 
 fn settings(config: &Config) -> Vec<Setting> {
-    let setting = |shown: &config::Shown| Setting {
+    let setting = |shown: &config::ConfigEntry| Setting {
         key: shown.key,
         value: match (shown.key, shown.value.as_slice()) {
             ("advertise" | "link" | "web_trusted_origins" | "web_trusted_proxies", addresses) => {
@@ -219,12 +222,12 @@ fn settings(config: &Config) -> Vec<Setting> {
         },
         source: shown.source.clone(),
     };
-    config.shown().iter().map(setting).collect()
+    config.entries().iter().map(setting).collect()
 }
 
 /// Converts a configuration error. An invalid configuration exits with 2, after which the unit does
 /// not restart.
-fn misconfigured(error: ConfigError) -> ApiError {
+fn config_error(error: ConfigError) -> ApiError {
     let code = if error.is_final() { ErrorCode::BadRequest } else { ErrorCode::Failed };
     ApiError::new(code, error.to_string())
         .hint("`peerage config show` shows the effective values and their sources")
@@ -232,8 +235,8 @@ fn misconfigured(error: ConfigError) -> ApiError {
 
 /// Converts an error, with its chain of causes on one line. An error that a restart cannot fix gets
 /// the code `Refused`, to prevent a restart loop.
-fn failed(error: anyhow::Error) -> ApiError {
-    let needs_somebody = error.downcast_ref().is_some_and(StoreError::needs_somebody);
-    let code = if needs_somebody { ErrorCode::Refused } else { ErrorCode::Failed };
+fn to_api_error(error: anyhow::Error) -> ApiError {
+    let needs_operator = error.downcast_ref().is_some_and(StoreError::needs_operator);
+    let code = if needs_operator { ErrorCode::Refused } else { ErrorCode::Failed };
     ApiError::new(code, format!("{error:#}"))
 }

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use serde_json::{Value, json};
 
 #[test]
-fn alone_it_teaches_the_way_in() {
+fn no_arguments_prints_the_quick_start() {
     let output = peerage(&[], &[]);
     assert_eq!(output.status.code(), Some(0));
     for words in ["  peerage create NAME ", "  peerage invite ", "  peerage join "] {
@@ -29,7 +29,7 @@ fn version_shows_the_commit_of_a_checkout() {
 }
 
 #[test]
-fn wrong_words_with_json_are_told_as_json() {
+fn usage_error_with_json_flag_is_json() {
     for words in [["--json", "nonsense"], ["create", "--json"]] {
         let output = peerage(&words, &[]);
         assert_eq!(output.status.code(), Some(2));
@@ -76,7 +76,7 @@ fn the_configuration_is_shown_with_its_sources() {
 }
 
 #[test]
-fn a_variable_of_another_program_is_warned_of_and_stops_nothing() {
+fn unknown_peerage_variable_only_warns() {
     let variables = [("PEERAGE_PORT_4747_UDP", "udp://10.96.0.7:4747"), ("PEERAGE_LOG", "debug")];
     let output = peerage(&["config", "show", "--json", "--config", "/dev/null"], &variables);
     assert_eq!(output.status.code(), Some(0), "{}", err(&output));

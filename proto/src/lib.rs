@@ -11,14 +11,14 @@
 
 pub use peerage_api::{self as api, operations};
 pub use peerage_cluster::{
-    admission, bulk, departure, door, invitation, mesh, roster, secrets, wire,
+    admission, black_hole, invitation, leave_check, mesh, preauth, roster, secrets, wire,
 };
 pub use peerage_crdt as replica;
 pub use peerage_model::{
-    access, approval, certs, guests, hands, metrics, notify, settings, vitals,
+    access, approval, certs, guests, helper, metrics, node_meta, notify, settings,
 };
 pub use peerage_swim::{isolation, liveness, overlay};
 pub use peerage_types::{
-    address, allowance, backoff, codec, hash, id, identity, links, notice, repeats, sealing, skew,
-    text, time, values, web_request,
+    address, backoff, codec, hash, id, identity, links, log_throttle, notice, sealing, skew, text,
+    time, token_bucket, values, web_request,
 };

@@ -14,18 +14,18 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::binary;
-use crate::client::{Client, Events, Failure};
-use crate::command::{self, Ran};
+use crate::client::{Client, Events, RequestFailure};
+use crate::command::{self, ProcessOutput};
 use crate::netlab::Namespace;
-use crate::patience::{SOON, eventually};
-use crate::ports::Reserved;
+use crate::ports::ReservedPorts;
 use crate::process;
+use crate::wait::{SOON, eventually};
 
 /// Size of the log tail, in bytes, that tests can read and that is printed when a test fails.
 const LOG_TAIL_BYTES: u64 = 6000;
 
 /// Timeout for a graceful stop.
-const STOP_BOUND: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An agent under test, running or stopped. Dropping it kills the process and removes its
 /// directory.
@@ -37,7 +37,7 @@ pub struct Agent {
     /// The port that the agent reported in its first status response.
     port: Option<u16>,
     /// Ports reserved on this host. They are kept across restarts, because peers have stored them.
-    reserved: Reserved,
+    reserved: ReservedPorts,
     /// The listen address.
     host: String,
     /// The contents of the configuration file.
@@ -63,7 +63,7 @@ impl Agent {
             data: home.path().join("data"),
             home,
             port: None,
-            reserved: Reserved::any(),
+            reserved: ReservedPorts::any(),
             host: "127.0.0.1".to_owned(),
             config: String::new(),
             network: None,
@@ -117,7 +117,7 @@ impl Agent {
 
     /// Uses this data directory instead of a temporary one.
     #[must_use]
-    pub fn on_data(mut self, data: PathBuf) -> Self {
+    pub fn with_data_dir(mut self, data: PathBuf) -> Self {
         self.data = data;
         self
     }
@@ -139,7 +139,7 @@ impl Agent {
 
     /// Uses this binary for both the agent and the CLI, instead of the one under test.
     #[must_use]
-    pub fn of_binary(mut self, binary: &Path) -> Self {
+    pub fn with_binary(mut self, binary: &Path) -> Self {
         self.binary = Some(binary.to_owned());
         self
     }
@@ -150,7 +150,7 @@ impl Agent {
     }
 
     /// Clears what [`Agent::args`] and [`Agent::env`] added.
-    pub fn plain(&mut self) {
+    pub fn clear_args_and_env(&mut self) {
         self.args.clear();
         self.envs.clear();
     }
@@ -206,11 +206,11 @@ impl Agent {
     /// Starts the agent with its previous data and port, and waits until it responds.
     pub fn restart(&mut self) {
         self.spawn();
-        self.ready();
+        self.wait_ready();
     }
 
     /// Waits until the agent responds, and records its port.
-    pub fn ready(&mut self) {
+    pub fn wait_ready(&mut self) {
         let client = self.client();
         let child = self.child.as_mut().expect("the agent was started");
         let status = eventually(&format!("{} answers", self.name), SOON, || {
@@ -226,7 +226,7 @@ impl Agent {
     }
 
     /// Runs an agent that is expected to exit by itself. Panics if it does not exit in time.
-    pub fn run_to_end(&mut self) -> Ran {
+    pub fn run_to_end(&mut self) -> ProcessOutput {
         fs::write(self.config_path(), &self.config).expect("a folder of the test can be written");
         let mut child = self
             .command()
@@ -235,7 +235,7 @@ impl Agent {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the agent starts");
-        if exit_of(&mut child, STOP_BOUND).is_none() {
+        if wait_with_timeout(&mut child, STOP_TIMEOUT).is_none() {
             child.kill().expect("a child can be killed");
             panic!("{} was expected to end and still runs", self.name);
         }
@@ -255,12 +255,12 @@ impl Agent {
     /// # Panics
     /// If it takes longer than a service manager would wait.
     pub fn stop(&mut self) -> ExitStatus {
-        self.tell_to_stop();
-        self.ended()
+        self.request_stop();
+        self.wait_for_exit()
     }
 
     /// Sends SIGTERM, as systemd does, without waiting.
-    pub fn tell_to_stop(&self) {
+    pub fn request_stop(&self) {
         self.signal(Signal::TERM);
     }
 
@@ -268,13 +268,13 @@ impl Agent {
     ///
     /// # Panics
     /// As [`Agent::stop`].
-    pub fn ended(&mut self) -> ExitStatus {
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("the agent runs");
-        match exit_of(&mut child, STOP_BOUND) {
+        match wait_with_timeout(&mut child, STOP_TIMEOUT) {
             Some(status) => status,
             None => {
                 child.kill().expect("a child can be killed");
-                panic!("{} did not stop within {STOP_BOUND:?}", self.name)
+                panic!("{} did not stop within {STOP_TIMEOUT:?}", self.name)
             }
         }
     }
@@ -292,14 +292,14 @@ impl Agent {
     /// Copies the data directory to `to`, replacing it. The agent must be stopped.
     pub fn save_disk(&self, to: &Path) {
         assert!(self.child.is_none(), "the disk of a running agent changes while it is copied");
-        copy_folder(self.data(), to);
+        copy_dir(self.data(), to);
     }
 
     /// Restores the data directory from a copy made by [`Agent::save_disk`]. The agent must be
     /// stopped.
     pub fn restore_disk(&self, from: &Path) {
         assert!(self.child.is_none(), "the disk of a running agent cannot be replaced");
-        copy_folder(from, self.data());
+        copy_dir(from, self.data());
     }
 
     /// Returns an API client for this agent.
@@ -308,13 +308,13 @@ impl Agent {
     }
 
     /// Runs `peerage --socket S ARGS` against this agent.
-    pub fn cli(&self, args: &[&str]) -> Ran {
-        self.cli_with(args, "")
+    pub fn cli(&self, args: &[&str]) -> ProcessOutput {
+        self.cli_with_stdin(args, "")
     }
 
     /// Like [`Agent::cli`], with `stdin` as standard input.
-    pub fn cli_with(&self, args: &[&str], stdin: &str) -> Ran {
-        Ran::run(&mut self.cli_command(args), stdin)
+    pub fn cli_with_stdin(&self, args: &[&str], stdin: &str) -> ProcessOutput {
+        ProcessOutput::run(&mut self.cli_command(args), stdin)
     }
 
     /// Returns the command that [`Agent::cli`] runs.
@@ -327,18 +327,20 @@ impl Agent {
     /// Creates a cluster.
     #[track_caller]
     pub fn create(&self, datacenter: &str) {
-        self.client().post("create", &json!({ "name": datacenter })).expect("the cluster is created");
+        self.client()
+            .post("create", &json!({ "name": datacenter }))
+            .expect("the cluster is created");
     }
 
     /// Creates Join Information with these options, and returns the token.
     #[track_caller]
-    pub fn invite(&self, wishes: Value) -> String {
-        let invite = self.client().post("invites", &wishes).expect("it invites");
+    pub fn invite(&self, options: Value) -> String {
+        let invite = self.client().post("invites", &options).expect("it invites");
         invite["token"].as_str().expect("an invitation has a token").to_owned()
     }
 
     /// Joins under the name that the agent was started with.
-    pub fn join(&self, token: &str) -> Result<Value, Failure> {
+    pub fn join(&self, token: &str) -> Result<Value, RequestFailure> {
         self.client().post("join", &json!({ "token": token }))
     }
 
@@ -372,7 +374,7 @@ impl Agent {
     }
 
     /// Like [`Agent::set`], but returns the error instead of panicking.
-    pub fn try_set(&self, path: &str, fields: Value) -> Result<Value, Failure> {
+    pub fn try_set(&self, path: &str, fields: Value) -> Result<Value, RequestFailure> {
         self.client().patch(&format!("settings/{path}"), &json!({ "set": fields }))
     }
 
@@ -422,7 +424,7 @@ impl Agent {
     }
 
     fn program(&self) -> Command {
-        command::of(self.binary.as_deref().unwrap_or_else(|| binary::peerage()))
+        command::for_binary(self.binary.as_deref().unwrap_or_else(|| binary::peerage()))
     }
 
     fn command(&self) -> Command {
@@ -446,7 +448,7 @@ impl Agent {
             command.env("PEERAGE_GUESTS", "off");
         }
         if let Some(hosts) = &self.hosts {
-            Namespace::show(&mut command, hosts, Path::new("/etc/hosts"));
+            Namespace::bind_mount(&mut command, hosts, Path::new("/etc/hosts"));
         }
         match &self.network {
             Some(network) => network.enter(&mut command),
@@ -481,8 +483,8 @@ fn port_in(status: &Value) -> Option<u16> {
 }
 
 /// Waits for a process to exit. Returns `None` on timeout.
-pub fn exit_of(child: &mut Child, bound: Duration) -> Option<ExitStatus> {
-    let deadline = std::time::Instant::now() + bound;
+pub fn wait_with_timeout(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
+    let deadline = std::time::Instant::now() + timeout;
     loop {
         if let Some(status) = child.try_wait().expect("a child can be waited for") {
             return Some(status);
@@ -503,7 +505,7 @@ pub fn die_with_parent(command: &mut Command) {
     unsafe { command.pre_exec(bind) };
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     if to.exists() {
         fs::remove_dir_all(to).expect("a folder of the test can be removed");
     }

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 /// Environment variable with the path of a prebuilt binary to test.
-const OVERRIDE: &str = "PEERAGE_BIN";
+const BIN_VAR: &str = "PEERAGE_BIN";
 
 /// Environment variable with the path of an older version's binary, which `.ci/old` builds.
-const OLD: &str = "PEERAGE_OLD_BIN";
+const OLD_BIN_VAR: &str = "PEERAGE_OLD_BIN";
 
 /// Returns the path of an up-to-date `peerage` binary.
 ///
@@ -17,15 +17,15 @@ const OLD: &str = "PEERAGE_OLD_BIN";
 /// If the build fails.
 pub fn peerage() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| match env::var_os(OVERRIDE) {
+    BINARY.get_or_init(|| match env::var_os(BIN_VAR) {
         Some(path) => PathBuf::from(path),
-        None => built(),
+        None => build(),
     })
 }
 
 /// Returns the path of an older version's binary, if `PEERAGE_OLD_BIN` is set.
 pub fn old() -> Option<PathBuf> {
-    env::var_os(OLD).filter(|path| !path.is_empty()).map(PathBuf::from)
+    env::var_os(OLD_BIN_VAR).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// Returns the workspace root.
@@ -33,8 +33,8 @@ pub fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
 }
 
-fn built() -> PathBuf {
-    let folder = profile_folder();
+fn build() -> PathBuf {
+    let folder = profile_dir();
     let profile = match folder.file_name().and_then(|name| name.to_str()) {
         Some("debug") => "dev",
         Some(name) => name,
@@ -69,7 +69,7 @@ fn built() -> PathBuf {
 }
 
 /// Returns the profile directory in which the current executable was built.
-fn profile_folder() -> PathBuf {
+fn profile_dir() -> PathBuf {
     let here = env::current_exe().expect("a process knows its binary");
     let folder = here.parent().expect("a binary lies in a folder");
     // Test executables are one level deeper than binaries, in `deps`.

@@ -22,19 +22,19 @@ use tokio::runtime::Runtime;
 use url::{ParseError, Url};
 
 use crate::agent::die_with_parent;
-use crate::patience::{SOON, eventually};
-use crate::skip::missing;
-use crate::{Agent, Ran, binary, require_programs};
+use crate::skip::fail_missing;
+use crate::wait::{SOON, eventually};
+use crate::{Agent, ProcessOutput, binary, require_programs};
 
 /// Allows one browser at a time.
-static TURN: Mutex<()> = Mutex::new(());
+static BROWSER_LOCK: Mutex<()> = Mutex::new(());
 
 /// Initial window width and height, in pixels.
 const WINDOW: (u32, u32) = (1400, 900);
 
 /// The display conditions that the browser emulates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Look {
+pub enum DisplayMode {
     /// Desktop, light theme, English.
     #[default]
     Plain,
@@ -48,13 +48,13 @@ pub enum Look {
     NoScript,
 }
 
-impl Look {
+impl DisplayMode {
     /// All modes.
     pub const ALL: [Self; 5] =
         [Self::Plain, Self::Dark, Self::Phone, Self::Chinese, Self::NoScript];
 
     /// Returns the name used in screenshot file names.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Plain => "plain",
             Self::Dark => "dark",
@@ -74,17 +74,17 @@ pub struct Browser {
     origin: String,
     /// Home directory with the trusted root certificates.
     _home: Option<TempDir>,
-    _turn: MutexGuard<'static, ()>,
+    _lock: MutexGuard<'static, ()>,
 }
 
 /// A Chromium-specific WebDriver command.
 #[derive(Debug)]
-struct OfChromium {
+struct ChromiumCommand {
     path: &'static str,
     body: Value,
 }
 
-impl WebDriverCompatibleCommand for OfChromium {
+impl WebDriverCompatibleCommand for ChromiumCommand {
     fn endpoint(&self, base: &Url, session: Option<&str>) -> Result<Url, ParseError> {
         base.join(&format!("session/{}/{}", session.unwrap_or_default(), self.path))
     }
@@ -99,7 +99,7 @@ impl Browser {
     ///
     /// # Panics
     /// If the browser does not start or the sign-in fails.
-    pub fn before(agent: &Agent) -> Self {
+    pub fn signed_in(agent: &Agent) -> Self {
         let mut browser = Self::start();
         browser.sign_in(agent);
         browser
@@ -118,7 +118,7 @@ impl Browser {
     ///
     /// # Panics
     /// If the browser does not start.
-    pub fn trusting(roots: &[&str]) -> Self {
+    pub fn with_roots(roots: &[&str]) -> Self {
         let home = tempfile::tempdir().expect("a folder can be made");
         let store = home.path().join(".pki/nssdb");
         fs::create_dir_all(&store).expect("the folder can be written");
@@ -128,13 +128,13 @@ impl Browser {
             command
         };
         require_programs(&["certutil"]);
-        Ran::run(certutil().args(["-N", "--empty-password"]), "").exits(0);
+        ProcessOutput::run(certutil().args(["-N", "--empty-password"]), "").assert_exit(0);
         for (index, root) in roots.iter().enumerate() {
-            Ran::run(
+            ProcessOutput::run(
                 certutil().args(["-A", "-a", "-t", "C,,", "-n", &format!("root-{index}")]),
                 root,
             )
-            .exits(0);
+            .assert_exit(0);
         }
         Self::launch(Some(home))
     }
@@ -142,14 +142,14 @@ impl Browser {
     /// Launches Chromium. Without `home` it accepts any certificate.
     fn launch(home: Option<TempDir>) -> Self {
         require_programs(&["chromedriver"]);
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = BROWSER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut driver = Command::new("chromedriver");
         driver.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
         driver.envs(home.iter().map(|home| ("HOME", home.path())));
         die_with_parent(&mut driver);
         let mut driver = driver.spawn().expect("the driver starts");
-        let said = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
-        let port = said.map_while(Result::ok).find_map(|line| {
+        let lines = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
+        let port = lines.map_while(Result::ok).find_map(|line| {
             let port = line.split_once("successfully on port ")?.1;
             port.trim_end_matches('.').parse::<u16>().ok()
         });
@@ -172,18 +172,18 @@ impl Browser {
             // Chromium's sandbox does not run as root.
             arguments.push("--no-sandbox".to_owned());
         }
-        let wishes = json!({
+        let capabilities = json!({
             "acceptInsecureCerts": home.is_none(),
             "goog:loggingPrefs": {"browser": "ALL"},
             "goog:chromeOptions": {"args": arguments},
         });
-        let Value::Object(wishes) = wishes else { unreachable!("it is an object") };
+        let Value::Object(capabilities) = capabilities else { unreachable!("it is an object") };
         let connecting = async {
             let mut builder = ClientBuilder::new(HttpConnector::new());
-            builder.capabilities(wishes).connect(&format!("http://127.0.0.1:{port}")).await
+            builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await
         };
         let client = runtime.block_on(connecting).expect("the browser starts");
-        Self { runtime, client, driver, origin: String::new(), _home: home, _turn: turn }
+        Self { runtime, client, driver, origin: String::new(), _home: home, _lock: turn }
     }
 
     /// Signs in with a login link from `peerage ui`.
@@ -191,12 +191,12 @@ impl Browser {
     /// # Panics
     /// If the sign-in fails.
     pub fn sign_in(&mut self, agent: &Agent) {
-        let link = agent.cli(&["ui", "--json"]).exits(0).json()["url"].clone();
+        let link = agent.cli(&["ui", "--json"]).assert_exit(0).json()["url"].clone();
         let link = link.as_str().expect("a link is a text").to_owned();
         self.origin = link.split("/sign-in").next().unwrap_or_default().to_owned();
         self.goto(&link);
         self.click("form:has(#link) button");
-        self.shows("nav, .two-ways", "");
+        self.wait_for_text("nav, .two-ways", "");
     }
 
     /// Signs in with a password.
@@ -210,7 +210,7 @@ impl Browser {
         self.type_into("#name", name);
         self.type_into("#password", password);
         self.click("#main form button");
-        self.shows("nav.tree", "");
+        self.wait_for_text("nav.tree", "");
     }
 
     /// Opens a page of the web UI.
@@ -220,7 +220,7 @@ impl Browser {
     #[track_caller]
     pub fn open(&self, path: &str) {
         self.goto(&format!("{}{path}", self.origin));
-        self.is_content();
+        self.assert_no_errors();
     }
 
     /// Opens the sign-in page of an agent, and returns the browser's warning, if there is one.
@@ -234,11 +234,11 @@ impl Browser {
     }
 
     /// Returns the severe console messages logged since the last call.
-    pub fn complaints(&self) -> Vec<String> {
-        let log = self.of_chromium("se/log", json!({"type": "browser"}));
+    pub fn console_errors(&self) -> Vec<String> {
+        let log = self.chromium_command("se/log", json!({"type": "browser"}));
         let entries = log.as_array().cloned().unwrap_or_default();
-        let is_grave = |entry: &&Value| entry["level"] == "SEVERE";
-        entries.iter().filter(is_grave).map(|entry| entry["message"].to_string()).collect()
+        let is_severe = |entry: &&Value| entry["level"] == "SEVERE";
+        entries.iter().filter(is_severe).map(|entry| entry["message"].to_string()).collect()
     }
 
     /// Asserts that the browser has logged no errors.
@@ -246,9 +246,9 @@ impl Browser {
     /// # Panics
     /// If it has.
     #[track_caller]
-    pub fn is_content(&self) {
-        let complaints = self.complaints();
-        assert!(complaints.is_empty(), "{}: {complaints:#?}", self.path());
+    pub fn assert_no_errors(&self) {
+        let errors = self.console_errors();
+        assert!(errors.is_empty(), "{}: {errors:#?}", self.path());
     }
 
     /// Returns the path and query of the current page.
@@ -258,37 +258,37 @@ impl Browser {
         url.strip_prefix(&self.origin).unwrap_or(&url).to_owned()
     }
 
-    fn of_chromium(&self, path: &'static str, body: Value) -> Value {
-        let answer = self.runtime.block_on(self.client.issue_cmd(OfChromium { path, body }));
+    fn chromium_command(&self, path: &'static str, body: Value) -> Value {
+        let answer = self.runtime.block_on(self.client.issue_cmd(ChromiumCommand { path, body }));
         answer.expect("Chromium's driver knows it")
     }
 
     /// Sends a Chrome DevTools Protocol command.
     pub fn devtools(&self, command: &str, parameters: Value) -> Value {
-        self.of_chromium("goog/cdp/execute", json!({"cmd": command, "params": parameters}))
+        self.chromium_command("goog/cdp/execute", json!({"cmd": command, "params": parameters}))
     }
 
     /// Sets the display mode for subsequent pages.
-    pub fn look(&self, look: Look) {
-        let (width, height) = if look == Look::Phone { (390, 844) } else { WINDOW };
-        let is_phone = look == Look::Phone;
+    pub fn set_display_mode(&self, look: DisplayMode) {
+        let (width, height) = if look == DisplayMode::Phone { (390, 844) } else { WINDOW };
+        let is_phone = look == DisplayMode::Phone;
         self.devtools(
             "Emulation.setDeviceMetricsOverride",
             json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": is_phone}),
         );
-        let colours = if look == Look::Dark { "dark" } else { "light" };
+        let colours = if look == DisplayMode::Dark { "dark" } else { "light" };
         let feature = json!({"name": "prefers-color-scheme", "value": colours});
         self.devtools("Emulation.setEmulatedMedia", json!({"features": [feature]}));
-        let without = look == Look::NoScript;
+        let without = look == DisplayMode::NoScript;
         self.devtools("Emulation.setScriptExecutionDisabled", json!({"value": without}));
-        let language = if look == Look::Chinese { "zh-Hant" } else { "en" };
+        let language = if look == DisplayMode::Chinese { "zh-Hant" } else { "en" };
         self.devtools(
             "Network.setCookie",
             json!({"name": "language", "value": language, "url": self.origin, "secure": true}),
         );
     }
 
-    async fn found(&self, css: &str) -> Result<Element, CmdError> {
+    async fn find(&self, css: &str) -> Result<Element, CmdError> {
         self.client.find(Locator::Css(css)).await
     }
 
@@ -297,17 +297,17 @@ impl Browser {
     /// # Panics
     /// On timeout.
     #[track_caller]
-    pub fn shows(&self, css: &str, text: &str) -> String {
-        self.shows_within(SOON, css, text)
+    pub fn wait_for_text(&self, css: &str, text: &str) -> String {
+        self.wait_for_text_within(SOON, css, text)
     }
 
-    /// Like [`Self::shows`], with an explicit timeout.
+    /// Like [`Self::wait_for_text`], with an explicit timeout.
     ///
     /// # Panics
     /// On timeout.
     #[track_caller]
-    pub fn shows_within(&self, bound: Duration, css: &str, text: &str) -> String {
-        eventually(&format!("{css} shows {text:?}"), bound, || match self.text(css) {
+    pub fn wait_for_text_within(&self, timeout: Duration, css: &str, text: &str) -> String {
+        eventually(&format!("{css} shows {text:?}"), timeout, || match self.text(css) {
             Some(shown) if shown.contains(text) => Ok(shown),
             other => Err((self.path(), other)),
         })
@@ -315,7 +315,7 @@ impl Browser {
 
     /// Returns an element's text with whitespace collapsed, or `None` if there is no such element.
     pub fn text(&self, css: &str) -> Option<String> {
-        let text = async { self.found(css).await.ok()?.text().await.ok() };
+        let text = async { self.find(css).await.ok()?.text().await.ok() };
         let text = self.runtime.block_on(text)?;
         Some(text.split_whitespace().collect::<Vec<_>>().join(" "))
     }
@@ -333,7 +333,7 @@ impl Browser {
         F: Future<Output = Result<(), CmdError>>,
     {
         eventually(&format!("{css} can be used"), SOON, || {
-            self.runtime.block_on(async { act(self.found(css).await?).await })
+            self.runtime.block_on(async { act(self.find(css).await?).await })
         });
     }
 
@@ -377,16 +377,16 @@ impl Browser {
     /// # Panics
     /// If the script fails.
     #[track_caller]
-    pub fn run(&self, script: &str) -> Value {
+    pub fn run_script(&self, script: &str) -> Value {
         let run = self.runtime.block_on(self.client.execute(script, Vec::new()));
         run.unwrap_or_else(|error| panic!("{script}: {error}"))
     }
 
-    /// Saves a full-page screenshot in [`pictures`].
+    /// Saves a full-page screenshot in [`screenshot_dir`].
     ///
     /// # Panics
     /// If the file cannot be written.
-    pub fn picture(&self, name: &str) {
+    pub fn screenshot(&self, name: &str) {
         let size = self.devtools("Page.getLayoutMetrics", json!({}))["cssContentSize"].clone();
         let clip = json!({
             "x": 0, "y": 0, "width": size["width"], "height": size["height"], "scale": 1,
@@ -395,20 +395,21 @@ impl Browser {
         let shot = self.devtools("Page.captureScreenshot", shot);
         let data = shot["data"].as_str().unwrap_or_default();
         let png = data_encoding::BASE64.decode(data.as_bytes()).expect("a picture is base64");
-        fs::create_dir_all(pictures()).expect("the target folder can be written");
-        fs::write(pictures().join(format!("{name}.png")), png).expect("a picture can be written");
+        fs::create_dir_all(screenshot_dir()).expect("the target folder can be written");
+        fs::write(screenshot_dir().join(format!("{name}.png")), png)
+            .expect("a picture can be written");
     }
 
     /// Returns the serious and critical accessibility violations that axe-core finds on the page.
     ///
     /// # Panics
     /// If `PEERAGE_AXE` is not set or the file cannot be read.
-    pub fn barriers(&self) -> Vec<String> {
+    pub fn accessibility_violations(&self) -> Vec<String> {
         let file = std::env::var_os("PEERAGE_AXE");
         let file =
-            file.unwrap_or_else(|| missing("PEERAGE_AXE, the path of axe-core's axe.min.js"));
+            file.unwrap_or_else(|| fail_missing("PEERAGE_AXE, the path of axe-core's axe.min.js"));
         let axe = fs::read_to_string(file).expect("PEERAGE_AXE names axe.min.js");
-        self.run(&axe);
+        self.run_script(&axe);
         let script = "const done = arguments[arguments.length - 1];
             axe.run().then((found) => done(found.violations
                 .filter((rule) => ['serious', 'critical'].includes(rule.impact))
@@ -424,8 +425,8 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.picture("failed");
-            eprintln!("--- the page is in {}", pictures().join("failed.png").display());
+            self.screenshot("failed");
+            eprintln!("--- the page is in {}", screenshot_dir().join("failed.png").display());
         }
         let _ = self.runtime.block_on(self.client.clone().close());
         let _ = self.driver.kill();
@@ -434,6 +435,6 @@ impl Drop for Browser {
 }
 
 /// Returns the screenshot directory, which git ignores.
-pub fn pictures() -> PathBuf {
+pub fn screenshot_dir() -> PathBuf {
     binary::workspace().join("target/pages")
 }

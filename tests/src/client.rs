@@ -15,14 +15,14 @@ use serde_json::Value;
 const ROOT: &str = "/api/v1/";
 
 /// Timeout for a response. It is long because a join waits for unresponsive seeds.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum response size, in bytes. A larger one is a bug in the agent.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// A failed API request.
 #[derive(Debug, Clone)]
-pub enum Failure {
+pub enum RequestFailure {
     /// The connection failed or broke.
     Unreachable(String),
     /// The agent returned an error response.
@@ -36,7 +36,7 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl RequestFailure {
     /// Returns the error code, or an empty string if the agent was unreachable.
     pub fn code(&self) -> &str {
         match self {
@@ -50,7 +50,7 @@ impl Failure {
     /// # Panics
     /// If one is missing.
     #[track_caller]
-    pub fn says(&self, words: &[&str]) -> &Self {
+    pub fn assert_contains(&self, words: &[&str]) -> &Self {
         let text = self.to_string().to_lowercase();
         for word in words {
             assert!(text.contains(&word.to_lowercase()), "{word:?} is not in {text:?}");
@@ -59,7 +59,7 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for RequestFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(why) => write!(f, "no answer: {why}"),
@@ -68,7 +68,7 @@ impl fmt::Display for Failure {
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for RequestFailure {
     fn from(error: io::Error) -> Self {
         Self::Unreachable(error.to_string())
     }
@@ -76,7 +76,7 @@ impl From<io::Error> for Failure {
 
 /// An HTTP response from an agent.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct AgentResponse {
     /// The HTTP status.
     pub status: u16,
     /// The headers, by lower-case name.
@@ -85,15 +85,15 @@ pub struct Answer {
     pub body: Value,
 }
 
-impl Answer {
+impl AgentResponse {
     /// Returns the body of a 2xx response, and an error otherwise.
-    pub fn success(self) -> Result<Value, Failure> {
+    pub fn into_result(self) -> Result<Value, RequestFailure> {
         if (200..300).contains(&self.status) {
             return Ok(self.body);
         }
         let text = |field: &str| self.body[field].as_str().unwrap_or_default().to_owned();
         let message = format!("{} {}", text("message"), text("hint"));
-        Err(Failure::Refused { status: self.status, code: text("code"), message })
+        Err(RequestFailure::Refused { status: self.status, code: text("code"), message })
     }
 }
 
@@ -111,51 +111,58 @@ impl Client {
     }
 
     /// Sends a GET request.
-    pub fn get(&self, path: &str) -> Result<Value, Failure> {
-        self.ask("GET", path, None)?.success()
+    pub fn get(&self, path: &str) -> Result<Value, RequestFailure> {
+        self.request("GET", path, None)?.into_result()
     }
 
     /// Sends a POST request.
-    pub fn post(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        self.ask("POST", path, Some(body))?.success()
+    pub fn post(&self, path: &str, body: &Value) -> Result<Value, RequestFailure> {
+        self.request("POST", path, Some(body))?.into_result()
     }
 
     /// Sends a PATCH request.
-    pub fn patch(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        self.ask("PATCH", path, Some(body))?.success()
+    pub fn patch(&self, path: &str, body: &Value) -> Result<Value, RequestFailure> {
+        self.request("PATCH", path, Some(body))?.into_result()
     }
 
     /// Sends a DELETE request.
-    pub fn delete(&self, path: &str) -> Result<Value, Failure> {
-        self.ask("DELETE", path, None)?.success()
+    pub fn delete(&self, path: &str) -> Result<Value, RequestFailure> {
+        self.request("DELETE", path, None)?.into_result()
     }
 
     /// Sends a request and returns the full response, whatever its status.
-    pub fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> io::Result<Answer> {
-        Connection::open(&self.socket)?.ask(method, path, body, &[])
+    pub fn request(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> io::Result<AgentResponse> {
+        Connection::open(&self.socket)?.request(method, path, body, &[])
     }
 
-    /// Like [`Client::ask`], with extra headers.
-    pub fn ask_with(
+    /// Like [`Client::request`], with extra headers.
+    pub fn request_with_headers(
         &self,
         method: &str,
         path: &str,
         body: Option<&Value>,
         headers: &[(&str, &str)],
-    ) -> io::Result<Answer> {
-        Connection::open(&self.socket)?.ask(method, path, body, headers)
+    ) -> io::Result<AgentResponse> {
+        Connection::open(&self.socket)?.request(method, path, body, headers)
     }
 
     /// Opens an event stream, resuming after the event ID `after` if given.
-    pub fn events(&self, path: &str, after: Option<&str>) -> Result<Events, Failure> {
+    pub fn events(&self, path: &str, after: Option<&str>) -> Result<Events, RequestFailure> {
         let mut connection = Connection::open(&self.socket)?;
         let mut headers = vec![("Accept", "text/event-stream")];
         headers.extend(after.map(|id| ("Last-Event-ID", id)));
         connection.send("GET", path, None, &headers)?;
-        let (status, headers) = connection.head()?;
+        let (status, headers) = connection.read_head()?;
         if status != 200 {
-            let body = connection.body(&headers)?;
-            return Err(Answer { status, headers, body }.success().expect_err("it is not 200"));
+            let body = connection.read_body(&headers)?;
+            return Err(AgentResponse { status, headers, body }
+                .into_result()
+                .expect_err("it is not 200"));
         }
         let chunked = headers.get("transfer-encoding").is_some_and(|coding| coding == "chunked");
         Ok(Events { connection, chunked, pending: Vec::new() })
@@ -171,38 +178,38 @@ pub struct Connection {
 impl Connection {
     /// Connects to the agent at this socket.
     pub fn open(socket: &Path) -> io::Result<Self> {
-        Self::over(UnixStream::connect(socket)?)
+        Self::from_stream(UnixStream::connect(socket)?)
     }
 
     /// Wraps an open stream.
     ///
     /// # Errors
     /// If the read timeout cannot be set.
-    pub fn over(stream: UnixStream) -> io::Result<Self> {
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    pub fn from_stream(stream: UnixStream) -> io::Result<Self> {
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Self { stream: BufReader::new(stream) })
     }
 
     /// Sends a request and waits for the response.
-    pub fn ask(
+    pub fn request(
         &mut self,
         method: &str,
         path: &str,
         body: Option<&Value>,
         headers: &[(&str, &str)],
-    ) -> io::Result<Answer> {
+    ) -> io::Result<AgentResponse> {
         self.send(method, path, body, headers)?;
-        self.answer()
+        self.read_response()
     }
 
     /// Reads the response to a request that was already sent.
     ///
     /// # Errors
     /// If the response is truncated or is not HTTP.
-    pub fn answer(&mut self) -> io::Result<Answer> {
-        let (status, headers) = self.head()?;
-        let body = self.body(&headers)?;
-        Ok(Answer { status, headers, body })
+    pub fn read_response(&mut self) -> io::Result<AgentResponse> {
+        let (status, headers) = self.read_head()?;
+        let body = self.read_body(&headers)?;
+        Ok(AgentResponse { status, headers, body })
     }
 
     fn send(
@@ -227,13 +234,13 @@ impl Connection {
         self.stream.get_mut().write_all(request.as_bytes())
     }
 
-    fn head(&mut self) -> io::Result<(u16, BTreeMap<String, String>)> {
-        let first = self.line()?;
+    fn read_head(&mut self) -> io::Result<(u16, BTreeMap<String, String>)> {
+        let first = self.read_line()?;
         let status = first.split(' ').nth(1).and_then(|word| word.parse().ok());
         let status = status.ok_or_else(|| malformed(&first))?;
         let mut headers = BTreeMap::new();
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             if line.is_empty() {
                 return Ok((status, headers));
             }
@@ -242,13 +249,13 @@ impl Connection {
         }
     }
 
-    fn body(&mut self, headers: &BTreeMap<String, String>) -> io::Result<Value> {
+    fn read_body(&mut self, headers: &BTreeMap<String, String>) -> io::Result<Value> {
         let mut bytes = Vec::new();
         if let Some(length) = headers.get("content-length") {
             let length = length.parse().map_err(|_| malformed(length))?;
             self.append(length, &mut bytes)?;
         } else if headers.get("transfer-encoding").is_some_and(|coding| coding == "chunked") {
-            while let Some(chunk) = self.chunk()? {
+            while let Some(chunk) = self.read_chunk()? {
                 bytes.extend(chunk);
             }
         }
@@ -260,17 +267,17 @@ impl Connection {
     }
 
     /// Reads the next chunk, or returns `None` at the end of the body.
-    fn chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let size = self.line()?;
+    fn read_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let size = self.read_line()?;
         let size = usize::from_str_radix(&size, 16).map_err(|_| malformed(&size))?;
         let mut bytes = Vec::new();
         self.append(size, &mut bytes)?;
-        self.line()?;
+        self.read_line()?;
         Ok(if size == 0 { None } else { Some(bytes) })
     }
 
     fn append(&mut self, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-        if length > ANSWER_BYTES_MAX {
+        if length > RESPONSE_BYTES_MAX {
             return Err(malformed("an answer without a bound"));
         }
         let start = bytes.len();
@@ -278,7 +285,7 @@ impl Connection {
         self.stream.read_exact(&mut bytes[start..])
     }
 
-    fn line(&mut self) -> io::Result<String> {
+    fn read_line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         if self.stream.read_line(&mut line)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -312,8 +319,8 @@ impl Events {
     /// Returns the next event, or `None` on timeout or at the end of the stream.
     ///
     /// Do not call it again after `None`: the stream may be in the middle of an event.
-    pub fn next(&mut self, bound: Duration) -> Option<Event> {
-        let deadline = Instant::now() + bound;
+    pub fn next(&mut self, wait: Duration) -> Option<Event> {
+        let deadline = Instant::now() + wait;
         loop {
             if let Some(event) = take_event(&mut self.pending) {
                 return Some(event);
@@ -322,10 +329,10 @@ impl Events {
             let timeout = Some(left.max(Duration::from_millis(1)));
             self.connection.stream.get_ref().set_read_timeout(timeout).ok()?;
             if self.chunked {
-                let chunk = self.connection.chunk().ok()??;
+                let chunk = self.connection.read_chunk().ok()??;
                 self.pending.extend(chunk);
             } else {
-                self.pending.extend(self.connection.line().ok()?.bytes());
+                self.pending.extend(self.connection.read_line().ok()?.bytes());
                 self.pending.push(b'\n');
             }
         }
@@ -360,40 +367,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_read_with_its_words() {
+    fn error_response_has_code_message_and_hint() {
         let text = r#"{"code":"refused","message":"it is used up","hint":"ask for another"}"#;
         let head = format!("HTTP/1.1 409 Conflict\r\nContent-Length: {}\r\n\r\n", text.len());
-        let failure = answered(&format!("{head}{text}"), |client| client.get("members"));
+        let failure = with_mock_response(&format!("{head}{text}"), |client| client.get("members"));
         let failure = failure.unwrap_err();
         assert_eq!(failure.code(), "refused");
-        failure.says(&["used up", "ANOTHER"]);
+        failure.assert_contains(&["used up", "ANOTHER"]);
     }
 
     #[test]
-    fn an_answer_in_chunks_is_put_together() {
+    fn chunked_response_is_reassembled() {
         let text =
             "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\n[1,\r\n2\r\n2]\r\n0\r\n\r\n";
-        let answer = answered(text, |client| client.get("members"));
+        let answer = with_mock_response(text, |client| client.get("members"));
         assert_eq!(answer.unwrap(), json!([1, 2]));
     }
 
     #[test]
-    fn events_are_told_apart_wherever_chunks_end() {
+    fn events_are_parsed_across_chunk_boundaries() {
         let parts = [": hello\n\nid: 7\nda", "ta: {\"x\":1}\n\nid: 8\ndata: 2\n", "\n"];
         let chunks = parts.map(|part| format!("{:x}\r\n{part}\r\n", part.len())).concat();
         let text = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
-        let mut events = answered(&text, |client| client.events("events", None)).unwrap();
-        let bound = Duration::from_secs(5);
-        let told = [events.next(bound).unwrap(), events.next(bound).unwrap()];
+        let mut events = with_mock_response(&text, |client| client.events("events", None)).unwrap();
+        let wait = Duration::from_secs(5);
+        let received = [events.next(wait).unwrap(), events.next(wait).unwrap()];
         assert_eq!(
-            told.map(|event| (event.id, event.data)),
+            received.map(|event| (event.id, event.data)),
             [("7".to_owned(), json!({"x": 1})), ("8".to_owned(), json!(2)),]
         );
-        assert!(events.next(bound).is_none(), "the stream has ended");
+        assert!(events.next(wait).is_none(), "the stream has ended");
     }
 
     /// Runs `ask` against a mock socket that responds with `text`.
-    fn answered<T>(text: &str, ask: impl FnOnce(Client) -> T) -> T {
+    fn with_mock_response<T>(text: &str, ask: impl FnOnce(Client) -> T) -> T {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();

@@ -10,18 +10,18 @@ use crate::binary;
 
 /// Returns a command for the binary under test, with a clean environment.
 pub fn peerage() -> Command {
-    of(binary::peerage())
+    for_binary(binary::peerage())
 }
 
 /// Like [`peerage`], for another binary.
-pub fn of(binary: &Path) -> Command {
+pub fn for_binary(binary: &Path) -> Command {
     let mut command = Command::new(binary);
-    clean(&mut command);
+    clean_env(&mut command);
     command
 }
 
 /// Removes inherited `PEERAGE_*` variables, so that only those set by the test apply.
-pub fn clean(command: &mut Command) {
+pub fn clean_env(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PEERAGE_") {
             command.env_remove(name);
@@ -33,7 +33,7 @@ pub fn clean(command: &mut Command) {
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct ProcessOutput {
     /// The exit code, or -1 if a signal ended the process.
     pub code: i32,
     /// Standard output.
@@ -42,7 +42,7 @@ pub struct Ran {
     pub stderr: String,
 }
 
-impl Ran {
+impl ProcessOutput {
     /// Runs a command to completion, with `stdin` as standard input.
     ///
     /// # Panics
@@ -66,7 +66,7 @@ impl Ran {
     /// # Panics
     /// If it differs. The message includes all output.
     #[track_caller]
-    pub fn exits(self, code: i32) -> Self {
+    pub fn assert_exit(self, code: i32) -> Self {
         assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.stdout, self.stderr);
         self
     }
@@ -88,7 +88,7 @@ impl Ran {
     /// # Panics
     /// If one is missing.
     #[track_caller]
-    pub fn says(&self, words: &[&str]) -> &Self {
+    pub fn assert_stderr(&self, words: &[&str]) -> &Self {
         let text = self.stderr.to_lowercase();
         for word in words {
             assert!(text.contains(&word.to_lowercase()), "{word:?} is not in {:?}", self.stderr);
@@ -97,7 +97,7 @@ impl Ran {
     }
 }
 
-impl From<Output> for Ran {
+impl From<Output> for ProcessOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::figures::quantile;
+use crate::stats::quantile;
 
 /// The label of peerage in a comparison.
 pub const OURS: &str = "peerage";
@@ -21,27 +21,27 @@ pub enum Unit {
     /// A percentage.
     Percent,
     /// A count.
-    Times,
+    Count,
     /// Throughput in operations per second.
     PerSecond,
 }
 
 /// The results of one system at one cluster size, by row.
 #[derive(Debug)]
-pub struct Figures {
-    of: String,
+pub struct BenchResults {
+    label: String,
     rows: Vec<(String, Unit, Vec<f64>)>,
 }
 
-impl Figures {
+impl BenchResults {
     /// Creates an empty result set, labelled `of` in progress output.
     pub fn new(of: String) -> Self {
-        Self { of, rows: Vec::new() }
+        Self { label: of, rows: Vec::new() }
     }
 
     /// Adds one or more samples to a row and prints them immediately.
     pub fn add(&mut self, row: &str, unit: Unit, measured: Vec<f64>) {
-        eprintln!("{}: {row}: {}", self.of, spread(unit, &measured));
+        eprintln!("{}: {row}: {}", self.label, format_spread(unit, &measured));
         match self.rows.iter_mut().find(|(name, ..)| name == row) {
             Some((.., earlier)) => earlier.extend(measured),
             None => self.rows.push((row.to_owned(), unit, measured)),
@@ -54,7 +54,7 @@ impl Figures {
 struct Part {
     side: String,
     nodes: usize,
-    figures: Figures,
+    figures: BenchResults,
 }
 
 /// The results of both systems at all sizes. Displays as a Markdown table.
@@ -66,17 +66,17 @@ pub struct Comparison {
 
 impl Comparison {
     /// Creates an empty comparison with `rival`.
-    pub fn with(rival: &'static str) -> Self {
+    pub fn against(rival: &'static str) -> Self {
         Self { rival, parts: Vec::new() }
     }
 
     /// Adds the results of one system at one cluster size.
-    pub fn add(&mut self, side: &str, nodes: usize, figures: Figures) {
+    pub fn add(&mut self, side: &str, nodes: usize, figures: BenchResults) {
         self.parts.push(Part { side: side.to_owned(), nodes, figures });
     }
 
     /// Returns a system's samples for a row at one cluster size.
-    fn measured(&self, side: &str, nodes: usize, row: &str) -> Option<&[f64]> {
+    fn samples(&self, side: &str, nodes: usize, row: &str) -> Option<&[f64]> {
         let part = self.parts.iter().find(|part| part.side == side && part.nodes == nodes)?;
         let found = part.figures.rows.iter().find(|(name, ..)| name == row)?;
         Some(&found.2)
@@ -98,9 +98,10 @@ impl fmt::Display for Comparison {
         writeln!(f, "|---|---:|---:|---:|---:|")?;
         for (name, unit) in names {
             for &nodes in &sizes {
-                let cell = |side| self.measured(side, nodes, name);
+                let cell = |side| self.samples(side, nodes, name);
                 let (ours, theirs) = (cell(OURS), cell(rival));
-                let text = |cell: Option<&[f64]>| cell.map_or("-".to_owned(), |c| spread(unit, c));
+                let text =
+                    |cell: Option<&[f64]>| cell.map_or("-".to_owned(), |c| format_spread(unit, c));
                 let ratio = ours.zip(theirs).and_then(|(ours, theirs)| ratio(unit, ours, theirs));
                 writeln!(
                     f,
@@ -116,8 +117,8 @@ impl fmt::Display for Comparison {
 }
 
 /// Formats the median, with the minimum and maximum if there are several samples.
-fn spread(unit: Unit, measured: &[f64]) -> String {
-    let at = |share| unit.write(quantile(measured, share));
+fn format_spread(unit: Unit, measured: &[f64]) -> String {
+    let at = |share| unit.format(quantile(measured, share));
     match measured.len() {
         1 => at(0.5),
         _ => format!("{} ({} to {})", at(0.5), at(0.0), at(1.0)),
@@ -140,7 +141,7 @@ fn ratio(unit: Unit, ours: &[f64], theirs: &[f64]) -> Option<String> {
 }
 
 impl Unit {
-    fn write(self, figure: f64) -> String {
+    fn format(self, figure: f64) -> String {
         match self {
             Self::Seconds if figure < 0.01 => format!("{:.1} ms", figure * 1e3),
             Self::Seconds if figure < 1.0 => format!("{:.0} ms", figure * 1e3),
@@ -149,7 +150,7 @@ impl Unit {
             Self::BytesPerSecond => format!("{figure:.0} B/s"),
             Self::PacketsPerSecond => format!("{figure:.1}/s"),
             Self::Percent => format!("{figure:.2} %"),
-            Self::Times => format!("{figure:.0}"),
+            Self::Count => format!("{figure:.0}"),
             Self::PerSecond => format!("{figure:.0}/s"),
         }
     }

@@ -20,7 +20,7 @@ const ENGINES: [&str; 8] =
 
 /// Returns an agent configuration that enables only these engines, so that this machine's real ones
 /// are not used.
-pub fn only(places: &[(&str, PathBuf)]) -> String {
+pub fn engines_config(places: &[(&str, PathBuf)]) -> String {
     let line = |engine: &str| {
         let place = places.iter().find(|(named, _)| *named == engine);
         format!("{engine} = {:?}\n", place.map_or("off".into(), |(_, place)| place.clone()))
@@ -30,16 +30,16 @@ pub fn only(places: &[(&str, PathBuf)]) -> String {
 
 /// The failure mode of the mock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Mood {
+pub enum DockerdMode {
     /// Works correctly.
     #[default]
-    Well,
+    Healthy,
     /// Never responds.
     Hung,
     /// Returns a container list of 100 MB.
     Flood,
     /// Returns a container list that is not JSON.
-    Nonsense,
+    InvalidJson,
     /// Closes the event stream in the middle of a line.
     CutEvents,
     /// Lists every container as running, as dockerd does just after a `die` event.
@@ -65,7 +65,7 @@ struct Shared {
 struct State {
     /// The oldest and newest supported minor API versions.
     versions: (u32, u32),
-    mood: Mood,
+    mode: DockerdMode,
     is_up: bool,
     containers: BTreeMap<String, Container>,
     /// Containers whose actions block until released.
@@ -73,7 +73,7 @@ struct State {
     requests: Vec<String>,
     actions: Vec<String>,
     connections: Vec<UnixStream>,
-    followers: Vec<UnixStream>,
+    subscribers: Vec<UnixStream>,
     /// A logical clock in seconds that advances with each change.
     time: u32,
 }
@@ -95,19 +95,19 @@ impl Container {
 impl Dockerd {
     /// Starts a mock for API versions 1.12 to 1.41, with these containers running, started in this
     /// order.
-    pub fn with(names: &[&str]) -> Self {
-        Self::speaking((12, 41), names)
+    pub fn with_containers(names: &[&str]) -> Self {
+        Self::with_api_versions((12, 41), names)
     }
 
-    /// Like [`with`](Self::with), for this range of minor API versions.
-    pub fn speaking(versions: (u32, u32), names: &[&str]) -> Self {
+    /// Like [`with_containers`](Self::with_containers), for this range of minor API versions.
+    pub fn with_api_versions(versions: (u32, u32), names: &[&str]) -> Self {
         let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
         let dockerd = Self {
             shared: Arc::default(),
             folder: folder.expect("a temporary folder can be made"),
         };
         dockerd.shared.lock().versions = versions;
-        names.iter().for_each(|name| dockerd.make(name, json!({})));
+        names.iter().for_each(|name| dockerd.create_container(name, json!({})));
         dockerd.start();
         dockerd
     }
@@ -119,7 +119,7 @@ impl Dockerd {
 
     /// Creates an agent, not yet started, with this mock as its only engine.
     pub fn agent(&self, name: &str) -> Agent {
-        Agent::named(name).config(&only(&[("docker", self.socket())]))
+        Agent::named(name).config(&engines_config(&[("docker", self.socket())]))
     }
 
     /// Starts listening. May be called again after [`stop`](Self::stop).
@@ -144,41 +144,41 @@ impl Dockerd {
 
     /// Closes all connections and removes the socket.
     pub fn stop(&self) {
-        self.change(|state| state.is_up = false);
+        self.update(|state| state.is_up = false);
         let _ = UnixStream::connect(self.socket());
         let _ = std::fs::remove_file(self.socket());
-        self.change(|state| {
+        self.update(|state| {
             state.connections.drain(..).for_each(|it| drop(it.shutdown(Shutdown::Both)))
         });
     }
 
     /// Sets the failure mode.
-    pub fn behave(&self, mood: Mood) {
-        self.change(|state| {
-            state.mood = mood;
-            state.tell("", "update");
+    pub fn set_mode(&self, mode: DockerdMode) {
+        self.update(|state| {
+            state.mode = mode;
+            state.emit_event("", "update");
         });
     }
 
     /// Creates a running container with a new ID, replacing any of the same name. The label
     /// `refuses` makes every action fail with that message, and `pid` sets the process ID.
-    pub fn make(&self, name: &str, labels: Value) {
-        self.change(|state| {
+    pub fn create_container(&self, name: &str, labels: Value) {
+        self.update(|state| {
             let container =
                 Container { number: state.time + 1, state: String::new(), labels, since: 0 };
             state.containers.insert(name.to_owned(), container);
-            state.set(name, "running");
+            state.set_state(name, "running");
         });
     }
 
     /// Changes a container's state without going through the agent.
-    pub fn set(&self, name: &str, to: &str) {
-        self.change(|state| state.set(name, to));
+    pub fn set_state(&self, name: &str, to: &str) {
+        self.update(|state| state.set_state(name, to));
     }
 
     /// Blocks or unblocks the actions on a container.
     pub fn hold(&self, name: &str, is_held: bool) {
-        self.change(|state| {
+        self.update(|state| {
             state.held.remove(name);
             state.held.extend(is_held.then(|| name.to_owned()));
         });
@@ -194,7 +194,7 @@ impl Dockerd {
         self.shared.lock().requests.clone()
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.shared.lock());
         self.shared.changed.notify_all();
     }
@@ -211,7 +211,7 @@ impl Shared {
         self.state.lock().expect("nobody panics with it")
     }
 
-    fn until<'s>(
+    fn wait_until<'s>(
         &self,
         state: MutexGuard<'s, State>,
         holds: impl Fn(&State) -> bool,
@@ -226,7 +226,7 @@ impl Shared {
         while let Some(first) = lines.next().transpose()? {
             while !lines.next().transpose()?.unwrap_or_default().is_empty() {}
             let path = first.split(' ').nth(1).unwrap_or_default();
-            let mut state = self.until(self.lock(), |state| state.mood != Mood::Hung);
+            let mut state = self.wait_until(self.lock(), |state| state.mode != DockerdMode::Hung);
             state.requests.push(path.to_owned());
             let (oldest, newest) = state.versions;
             let named = path.strip_prefix("/v1.").and_then(|rest| rest.split_once('/'));
@@ -240,33 +240,33 @@ impl Shared {
                 ["_ping"] => (200, "OK".to_owned()),
                 ["events"] => {
                     stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
-                    state.followers.push(stream.try_clone()?);
+                    state.subscribers.push(stream.try_clone()?);
                     continue;
                 }
-                ["containers", "json"] if state.mood == Mood::Flood => {
+                ["containers", "json"] if state.mode == DockerdMode::Flood => {
                     drop(state);
                     stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")?;
                     return (0..100).try_for_each(|_| stream.write_all(&vec![b' '; 1_000_000]));
                 }
-                ["containers", "json"] if state.mood == Mood::Nonsense => {
+                ["containers", "json"] if state.mode == DockerdMode::InvalidJson => {
                     (200, "<html>".to_owned())
                 }
                 ["containers", "json"] => (200, state.list().to_string()),
-                ["containers", _, "json"] if state.mood == Mood::StaleUntilInspected => {
-                    state.mood = Mood::Well;
+                ["containers", _, "json"] if state.mode == DockerdMode::StaleUntilInspected => {
+                    state.mode = DockerdMode::Healthy;
                     (500, json!({"message": "not now"}).to_string())
                 }
                 ["containers", id, verb] => {
                     match state.containers.iter().find(|(_, it)| it.id() == id) {
                         None => (404, json!({"message": "No such container"}).to_string()),
                         Some((_, container)) if verb == "json" => {
-                            (200, inspected(container).to_string())
+                            (200, inspect_json(container).to_string())
                         }
                         Some((name, _)) => {
                             let name = name.clone();
                             state.actions.push(format!("{verb} {name}"));
-                            state = self.until(state, |state| !state.held.contains(&name));
-                            state.act(&name, verb)
+                            state = self.wait_until(state, |state| !state.held.contains(&name));
+                            state.apply_action(&name, verb)
                         }
                     }
                 }
@@ -288,7 +288,8 @@ impl State {
         let listed = |(name, container): (&String, &Container)| {
             let [.., high, low] = container.number.to_be_bytes();
             let network = json!({"IPAddress": format!("172.17.{high}.{low}"), "MacAddress": format!("02:42:ac:11:{high:02x}:{low:02x}")});
-            let is_stale = matches!(self.mood, Mood::StaleList | Mood::StaleUntilInspected);
+            let is_stale =
+                matches!(self.mode, DockerdMode::StaleList | DockerdMode::StaleUntilInspected);
             let state = if is_stale { "running" } else { &container.state };
             json!({
                 "Id": container.id(), "Names": [format!("/{name}")], "Image": "registry.example.org/shop/app:2.8",
@@ -298,7 +299,7 @@ impl State {
         self.containers.iter().map(listed).collect()
     }
 
-    fn act(&mut self, name: &str, verb: &str) -> (u32, String) {
+    fn apply_action(&mut self, name: &str, verb: &str) -> (u32, String) {
         if let Some(refusal) = self.containers[name].labels["refuses"].as_str() {
             return (500, json!({"message": refusal}).to_string());
         }
@@ -307,28 +308,28 @@ impl State {
             "pause" => "paused",
             _ => "running",
         };
-        self.set(name, to);
+        self.set_state(name, to);
         (204, String::new())
     }
 
-    fn set(&mut self, name: &str, to: &str) {
+    fn set_state(&mut self, name: &str, to: &str) {
         self.time += 1;
         let container = self.containers.get_mut(name).expect("the test has made it");
         (container.state, container.since) = (to.to_owned(), self.time);
         let id = container.id();
-        self.tell(&id, to);
+        self.emit_event(&id, to);
     }
 
     /// Sends an event, split across two chunks.
-    fn tell(&mut self, id: &str, action: &str) {
+    fn emit_event(&mut self, id: &str, action: &str) {
         let line =
             json!({"Type": "container", "Action": action, "Actor": {"ID": id}}).to_string() + "\n";
         let [first, second] =
             <[&str; 2]>::from(line.split_at(20)).map(|it| format!("{:x}\r\n{it}\r\n", it.len()));
-        let mood = self.mood;
-        self.followers.retain(|mut follower| match mood {
-            Mood::Hung => true,
-            Mood::CutEvents => follower
+        let mode = self.mode;
+        self.subscribers.retain(|mut follower| match mode {
+            DockerdMode::Hung => true,
+            DockerdMode::CutEvents => follower
                 .write_all(first.as_bytes())
                 .and_then(|()| follower.shutdown(Shutdown::Both))
                 .is_err(),
@@ -340,7 +341,7 @@ impl State {
     }
 }
 
-fn inspected(Container { state, since, labels, .. }: &Container) -> Value {
+fn inspect_json(Container { state, since, labels, .. }: &Container) -> Value {
     let at = format!("2026-01-01T{:02}:{:02}:{:02}Z", since / 3600, since / 60 % 60, since % 60);
     json!({"State": {"Status": state, "StartedAt": at, "FinishedAt": at, "ExitCode": 0, "Pid": labels["pid"].as_str().and_then(|pid| pid.parse::<u32>().ok()).unwrap_or(0)}})
 }

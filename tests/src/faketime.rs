@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::agent::Agent;
-use crate::skip::missing;
+use crate::skip::fail_missing;
 
 /// The library that shifts a process's clock.
 const LIBRARY: &str = "libfaketime.so.1";
@@ -18,7 +18,7 @@ pub fn library() -> String {
     let found = Command::new("find").args(["/usr/lib", "-name", LIBRARY]).output();
     let found = found.expect("find runs").stdout;
     let path = String::from_utf8_lossy(&found).lines().next().map(str::to_owned);
-    path.unwrap_or_else(|| missing("libfaketime.so.1 (package faketime)"))
+    path.unwrap_or_else(|| fail_missing("libfaketime.so.1 (package faketime)"))
 }
 
 impl Agent {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::agent::Agent;
 use crate::netlab::Lab;
-use crate::patience::{LATER, eventually};
+use crate::wait::{LATER, eventually};
 
 /// The name of a fleet's cluster.
 pub const DATA_CENTER: &str = "north";
@@ -20,46 +20,46 @@ pub struct Fleet(Vec<Agent>);
 impl Fleet {
     /// Starts `n` agents, creates a cluster on the first, and joins the others concurrently with
     /// one token. Returns once every agent sees all members alive.
-    pub fn found(n: usize) -> Self {
-        Self::found_of((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
+    pub fn create(n: usize) -> Self {
+        Self::create_from((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
     }
 
-    /// Like [`Fleet::found`], with one agent on each lab host.
-    pub fn found_in(lab: &Lab) -> Self {
-        Self::found_of((0..lab.hosts()).map(|host| lab.agent(host)).collect())
+    /// Like [`Fleet::create`], with one agent on each lab host.
+    pub fn create_in(lab: &Lab) -> Self {
+        Self::create_from((0..lab.hosts()).map(|host| lab.agent(host)).collect())
     }
 
-    /// Like [`Fleet::found`], with these agents, which must not be running yet.
-    pub fn found_of(agents: Vec<Agent>) -> Self {
-        let fleet = Self::start_of(agents);
+    /// Like [`Fleet::create`], with these agents, which must not be running yet.
+    pub fn create_from(agents: Vec<Agent>) -> Self {
+        let fleet = Self::start_from(agents);
         fleet[0].create(DATA_CENTER);
         let token = fleet[0].invite(json!({"uses": "any"}));
         fleet.join_all(&token);
-        fleet.all_see_all();
+        fleet.wait_all_alive();
         fleet
     }
 
-    /// Like [`Fleet::found`], with at most four kept connections per agent. All agents are then
+    /// Like [`Fleet::create`], with at most four kept connections per agent. All agents are then
     /// restarted to drop the extra connections left by the joins.
     pub fn sparse(n: usize) -> Self {
         let agent = |i| Agent::named(&format!("pve-{i}")).config("connections = 4");
-        let mut fleet = Self::found_of((1..=n).map(agent).collect());
-        fleet.converged();
+        let mut fleet = Self::create_from((1..=n).map(agent).collect());
+        fleet.wait_converged();
         fleet.iter_mut().for_each(Agent::kill);
-        let fleet = Self::start_of(fleet.0);
-        fleet.all_see_all();
+        let fleet = Self::start_from(fleet.0);
+        fleet.wait_all_alive();
         fleet
     }
 
     /// Starts `n` standalone agents.
     pub fn start(n: usize) -> Self {
-        Self::start_of((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
+        Self::start_from((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
     }
 
     /// Like [`Fleet::start`], with these agents.
-    pub fn start_of(mut agents: Vec<Agent>) -> Self {
+    pub fn start_from(mut agents: Vec<Agent>) -> Self {
         agents.iter_mut().for_each(Agent::spawn);
-        agents.iter_mut().for_each(Agent::ready);
+        agents.iter_mut().for_each(Agent::wait_ready);
         Self(agents)
     }
 
@@ -78,9 +78,9 @@ impl Fleet {
 
     /// Waits until every agent sees exactly the fleet's members, all alive.
     #[track_caller]
-    pub fn all_see_all(&self) {
+    pub fn wait_all_alive(&self) {
         eventually("all see all alive", LATER, || {
-            self.each(|agent| {
+            self.check_each(|agent| {
                 let status = agent.client().get("status").unwrap_or_default();
                 if status["members"]["alive"] == self.len()
                     && status["members"]["suspect"] == 0
@@ -96,9 +96,9 @@ impl Fleet {
 
     /// Waits until all other agents see member `name` in one of `states`.
     #[track_caller]
-    pub fn all_see(&self, name: &str, states: &[&str], bound: Duration) {
-        eventually(&format!("all see {name} {}", states.join(" or ")), bound, || {
-            self.each(|agent| {
+    pub fn wait_for_state(&self, name: &str, states: &[&str], timeout: Duration) {
+        eventually(&format!("all see {name} {}", states.join(" or ")), timeout, || {
+            self.check_each(|agent| {
                 let state = agent.state_of(name);
                 if agent.name() == name || states.contains(&state.as_str()) {
                     Ok(())
@@ -111,9 +111,9 @@ impl Fleet {
 
     /// Waits until every agent shows this document with these fields.
     #[track_caller]
-    pub fn all_read(&self, path: &str, fields: &Value) {
+    pub fn wait_for_fields(&self, path: &str, fields: &Value) {
         eventually(&format!("all read {path}"), LATER, || {
-            self.each(|agent| {
+            self.check_each(|agent| {
                 let found = agent.fields(path);
                 if found == *fields { Ok(()) } else { Err(found) }
             })
@@ -122,10 +122,10 @@ impl Fleet {
 
     /// Waits until all agents have the same settings digest.
     #[track_caller]
-    pub fn converged(&self) {
+    pub fn wait_converged(&self) {
         eventually("all hold the same", LATER, || {
             let first = self[0].digest();
-            self.each(|agent| {
+            self.check_each(|agent| {
                 let digest = agent.digest();
                 if digest == first && !first.is_empty() { Ok(()) } else { Err(json!(digest)) }
             })
@@ -149,8 +149,8 @@ impl Fleet {
 
     /// Checks each agent. On failure, returns the name and the observed value of each one that
     /// failed.
-    fn each(&self, look: impl Fn(&Agent) -> Result<(), Value>) -> Result<(), Vec<Value>> {
-        let named = |agent: &Agent| look(agent).err().map(|seen| json!([agent.name(), seen]));
+    fn check_each(&self, check: impl Fn(&Agent) -> Result<(), Value>) -> Result<(), Vec<Value>> {
+        let named = |agent: &Agent| check(agent).err().map(|seen| json!([agent.name(), seen]));
         let wrong: Vec<_> = self.0.iter().filter_map(named).collect();
         if wrong.is_empty() { Ok(()) } else { Err(wrong) }
     }
@@ -174,6 +174,6 @@ impl DerefMut for Fleet {
 ///
 /// During gossip each agent receives many packets, so its failure would be detected sooner than
 /// usual.
-pub fn rest() {
+pub fn wait_for_quiet() {
     thread::sleep(Duration::from_secs_f64(rand::random_range(3.0..4.0)));
 }

@@ -27,7 +27,7 @@ const WINDOW_BYTES: usize = 65_535;
 
 /// The kind of abusive request.
 #[derive(Debug, Clone, Copy)]
-pub enum Ill {
+pub enum AbuseKind {
     /// Sends a form body that never ends.
     Endless,
     /// Never accepts any of the response body.
@@ -35,26 +35,31 @@ pub enum Ill {
 }
 
 /// Returns the bytes that a client sends to open a connection with `count` abusive requests.
-pub fn requests(ill: Ill, count: u32) -> Vec<u8> {
+pub fn abusive_requests(abuse: AbuseKind, count: u32) -> Vec<u8> {
     let mut bytes = PREFACE.to_vec();
     let no_window = [INITIAL_WINDOW_SIZE.to_be_bytes().as_slice(), &[0; 4]].concat();
-    let settings = match ill {
-        Ill::Endless => Vec::new(),
-        Ill::Unread => no_window,
+    let settings = match abuse {
+        AbuseKind::Endless => Vec::new(),
+        AbuseKind::Unread => no_window,
     };
     bytes.extend(frame(SETTINGS, 0, 0, &settings));
     let mut left = WINDOW_BYTES;
     for number in 0..count {
         let stream = 2 * number + 1;
-        match ill {
-            Ill::Endless => {
-                bytes.extend(frame(HEADERS, END_HEADERS, stream, &head(POST, SIGN_IN)));
+        match abuse {
+            AbuseKind::Endless => {
+                bytes.extend(frame(HEADERS, END_HEADERS, stream, &header_block(POST, SIGN_IN)));
                 let form = left.min(15_000);
                 left -= form;
                 bytes.extend(frame(DATA, 0, stream, &vec![b'a'; form]));
             }
-            Ill::Unread => {
-                bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, stream, &head(GET, SIGN_IN)));
+            AbuseKind::Unread => {
+                bytes.extend(frame(
+                    HEADERS,
+                    END_HEADERS | END_STREAM,
+                    stream,
+                    &header_block(GET, SIGN_IN),
+                ));
             }
         }
     }
@@ -70,7 +75,7 @@ const SIGN_IN: &str = "/sign-in";
 
 /// Returns the bytes that open a connection and start a POST, without its body.
 pub fn post(path: &str) -> Vec<u8> {
-    let head = frame(HEADERS, END_HEADERS, 1, &head(POST, path));
+    let head = frame(HEADERS, END_HEADERS, 1, &header_block(POST, path));
     [PREFACE, &frame(SETTINGS, 0, 0, &[]), &head].concat()
 }
 
@@ -84,13 +89,18 @@ pub fn body_and_ping(body: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// If the connection breaks.
-pub fn read(stream: &mut impl Read) -> io::Result<Frame> {
+pub fn read_frame(stream: &mut impl Read) -> io::Result<Frame> {
     let mut head = [0; 9];
     stream.read_exact(&mut head)?;
     let [a, b, c, kind, flags, ..] = head;
     let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
     stream.read_exact(&mut payload)?;
-    Ok(Frame { kind, flags, of_request: head[5..] != [0; 4], is_pong: kind == PING && flags == 1 })
+    Ok(Frame {
+        kind,
+        flags,
+        is_stream_frame: head[5..] != [0; 4],
+        is_pong: kind == PING && flags == 1,
+    })
 }
 
 /// A frame that a server has sent.
@@ -101,13 +111,13 @@ pub struct Frame {
     /// The frame flags.
     pub flags: u8,
     /// Whether the frame belongs to a stream rather than to the connection.
-    pub of_request: bool,
+    pub is_stream_frame: bool,
     /// Whether the frame is a PING acknowledgement.
     pub is_pong: bool,
 }
 
 /// Encodes the header block of a request.
-fn head(method: u8, path: &str) -> Vec<u8> {
+fn header_block(method: u8, path: &str) -> Vec<u8> {
     const HTTPS: u8 = 0x87;
     const PATH: u8 = 0x04;
     const AUTHORITY: u8 = 0x01;

@@ -1,7 +1,7 @@
 //! The black-box test harness: real agents as processes.
 //!
 //! A test starts agents ([`Agent`], [`Fleet`]), talks to them over their sockets ([`Client`]) or
-//! through the CLI ([`Ran`]), and waits for states with a timeout ([`eventually`]). Every agent has
+//! through the CLI ([`ProcessOutput`]), and waits for states with a timeout ([`eventually`]). Every agent has
 //! its own temporary directory and port, dies with the test that started it, and prints the tail of
 //! its log if that test fails. The harness depends only on the agent's public contract, not on its
 //! code.
@@ -21,35 +21,35 @@ pub mod browser;
 pub mod client;
 pub mod command;
 pub mod comparison;
+pub mod compromised;
 pub mod dockerd;
 pub mod faketime;
-pub mod figures;
 pub mod fleet;
 pub mod freeze;
-pub mod hands;
-pub mod hostile;
+pub mod helper;
 pub mod hosts;
 pub mod http2;
+pub mod https;
 pub mod netlab;
-pub mod pages;
-pub mod patience;
 pub mod ports;
 pub mod process;
 pub mod servers;
 pub mod sim;
 pub mod skip;
 pub mod soak;
-pub mod strangers;
+pub mod state_reports;
+pub mod stats;
 pub mod table;
+pub mod unauthenticated;
 pub mod users;
-pub mod verdicts;
+pub mod wait;
 
 pub use agent::Agent;
 pub use browser::Browser;
-pub use client::{Client, Failure};
-pub use command::Ran;
+pub use client::{Client, RequestFailure};
+pub use command::ProcessOutput;
 pub use fleet::Fleet;
 pub use netlab::{Lab, Layout};
-pub use patience::eventually;
-pub use skip::{missing, require_programs, skipped};
-pub use verdicts::Verdicts;
+pub use skip::{fail_missing, report_skip, require_programs};
+pub use state_reports::StateReports;
+pub use wait::eventually;

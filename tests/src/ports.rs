@@ -16,20 +16,20 @@ const PORTS: Range<u16> = 10_000..32_768;
 /// Two consecutive ports, for an agent's mesh and web UI. No other test on this host gets them
 /// until this is dropped.
 #[derive(Debug)]
-pub struct Reserved {
+pub struct ReservedPorts {
     port: u16,
     /// An abstract socket name used as a lock. It is released when the process exits.
     _lock: UnixDatagram,
 }
 
-impl Reserved {
+impl ReservedPorts {
     /// Reserves two unused ports.
     ///
     /// # Panics
     /// If nearly all ports are taken.
     pub fn any() -> Self {
         (0..1_000)
-            .find_map(|_| Self::at(rand::random_range(PORTS) / 2 * 2))
+            .find_map(|_| Self::try_reserve(rand::random_range(PORTS) / 2 * 2))
             .expect("a port is free")
     }
 
@@ -38,7 +38,7 @@ impl Reserved {
         self.port
     }
 
-    fn at(port: u16) -> Option<Self> {
+    fn try_reserve(port: u16) -> Option<Self> {
         let name = SocketAddr::from_abstract_name(format!("peerage-test-port-{port}")).ok()?;
         let lock = UnixDatagram::bind_addr(&name).ok()?;
         (!is_bound("udp", port) && !is_bound("tcp", port + 1)).then_some(Self { port, _lock: lock })
@@ -64,16 +64,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_reserved_only_once() {
-        let reserved = Reserved::any();
-        assert!(Reserved::at(reserved.port()).is_none());
+    fn port_is_reserved_only_once() {
+        let reserved = ReservedPorts::any();
+        assert!(ReservedPorts::try_reserve(reserved.port()).is_none());
     }
 
     #[test]
-    fn ports_that_a_program_uses_are_not_reserved() {
+    fn bound_ports_are_not_reserved() {
         let mesh = UdpSocket::bind("127.0.0.1:0").unwrap();
-        assert!(Reserved::at(mesh.local_addr().unwrap().port()).is_none());
+        assert!(ReservedPorts::try_reserve(mesh.local_addr().unwrap().port()).is_none());
         let pages = TcpListener::bind("127.0.0.1:0").unwrap();
-        assert!(Reserved::at(pages.local_addr().unwrap().port() - 1).is_none());
+        assert!(ReservedPorts::try_reserve(pages.local_addr().unwrap().port() - 1).is_none());
     }
 }

@@ -18,37 +18,37 @@ pub fn cpu_seconds(pid: u32) -> f64 {
 
 /// Returns the resident set size of a process, in bytes.
 pub fn rss_bytes(pid: u32) -> f64 {
-    let kilobytes = field(&format!("/proc/{pid}/status"), "VmRSS:");
+    let kilobytes = proc_field(&format!("/proc/{pid}/status"), "VmRSS:");
     kilobytes * 1024.0
 }
 
 /// Returns the anonymous resident memory of a process, in bytes.
-pub fn own_bytes(pid: u32) -> f64 {
-    field(&format!("/proc/{pid}/status"), "RssAnon:") * 1024.0
+pub fn anon_rss_bytes(pid: u32) -> f64 {
+    proc_field(&format!("/proc/{pid}/status"), "RssAnon:") * 1024.0
 }
 
 /// Returns the number of voluntary context switches of a process's main thread.
 pub fn wake_ups(pid: u32) -> f64 {
-    field(&format!("/proc/{pid}/status"), "voluntary_ctxt_switches:")
+    proc_field(&format!("/proc/{pid}/status"), "voluntary_ctxt_switches:")
 }
 
 /// Returns the bytes that a process has written to storage.
 pub fn written_bytes(pid: u32) -> f64 {
-    field(&format!("/proc/{pid}/io"), "write_bytes:")
+    proc_field(&format!("/proc/{pid}/io"), "write_bytes:")
 }
 
 /// Returns the bytes sent and received in a process's network namespace, including headers and
 /// excluding loopback.
 pub fn network_bytes(pid: u32) -> f64 {
-    carried(pid, 0)
+    sum_net_counter(pid, 0)
 }
 
 /// Like [`network_bytes`], in packets.
 pub fn network_packets(pid: u32) -> f64 {
-    carried(pid, 1)
+    sum_net_counter(pid, 1)
 }
 
-fn carried(pid: u32, figure: usize) -> f64 {
+fn sum_net_counter(pid: u32, figure: usize) -> f64 {
     let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
     let cards = text.lines().filter_map(|line| line.split_once(':'));
     let cards = cards.filter(|(card, _)| card.trim() != "lo");
@@ -71,7 +71,7 @@ pub fn signal(pid: u32, signal: Signal) {
     kill_process(pid, signal).expect("a process of ours takes signals");
 }
 
-fn field(file: &str, name: &str) -> f64 {
+fn proc_field(file: &str, name: &str) -> f64 {
     let text = fs::read_to_string(file).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(f64::NAN)

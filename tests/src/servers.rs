@@ -11,7 +11,7 @@ use flate2::read::GzDecoder;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::patience::{LATER, until};
+use crate::wait::{LATER, until};
 
 /// The protocol of a mock server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Protocol {
 
 /// A mock server, stopped on drop.
 #[derive(Debug)]
-pub struct Server {
+pub struct RecordingServer {
     /// The listen port.
     pub port: u16,
     /// The server's certificate for `localhost`, in PEM.
@@ -43,15 +43,15 @@ pub struct Server {
 #[derive(Debug)]
 struct Shared {
     tls: Arc<ServerConfig>,
-    got: Mutex<Vec<String>>,
-    is_away: AtomicBool,
-    is_over: AtomicBool,
+    received: Mutex<Vec<String>>,
+    is_down: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
-impl Server {
+impl RecordingServer {
     /// Starts a server on a free port.
     pub fn start(protocol: Protocol) -> Self {
         let made =
@@ -67,15 +67,16 @@ impl Server {
         let tls = Arc::new(tls.expect("the key is that of the certificate"));
         let shared = Arc::new(Shared {
             tls,
-            got: Mutex::default(),
-            is_away: false.into(),
-            is_over: false.into(),
+            received: Mutex::default(),
+            is_down: false.into(),
+            is_stopped: false.into(),
         });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
         let (port, own) = (listener.local_addr().expect("it listens").port(), shared.clone());
         thread::spawn(move || {
-            let streams = listener.incoming().flatten().take_while(|_| !own.is_over.load(SeqCst));
-            for stream in streams.filter(|_| !own.is_away.load(SeqCst)) {
+            let streams =
+                listener.incoming().flatten().take_while(|_| !own.is_stopped.load(SeqCst));
+            for stream in streams.filter(|_| !own.is_down.load(SeqCst)) {
                 let own = own.clone();
                 thread::spawn(move || own.serve(protocol, stream));
             }
@@ -84,23 +85,23 @@ impl Server {
     }
 
     /// Simulates an outage, during which new connections are closed immediately.
-    pub fn set_away(&self, is_away: bool) {
-        self.shared.is_away.store(is_away, SeqCst);
+    pub fn set_down(&self, is_down: bool) {
+        self.shared.is_down.store(is_down, SeqCst);
     }
 
     /// Returns what the client sent, one entry per mail, request or text.
-    pub fn got(&self) -> Vec<String> {
-        self.shared.got.lock().expect("no thread fails with it").clone()
+    pub fn received(&self) -> Vec<String> {
+        self.shared.received.lock().expect("no thread fails with it").clone()
     }
 
     /// Waits for the first received entry that contains all of `words`, and returns it.
     #[track_caller]
-    pub fn gets(&self, words: &[&str]) -> String {
+    pub fn wait_for(&self, words: &[&str]) -> String {
         let fits = |one: &String| words.iter().all(|word| one.contains(word));
         let got = until(
             &format!("the server gets {words:?}"),
             2 * LATER,
-            || self.got(),
+            || self.received(),
             |got| got.iter().any(fits),
         );
         got.into_iter().find(fits).expect("it was just found")
@@ -108,13 +109,13 @@ impl Server {
 
     /// Counts the occurrences of `words` in everything received.
     pub fn count(&self, words: &str) -> usize {
-        self.got().concat().matches(words).count()
+        self.received().concat().matches(words).count()
     }
 }
 
-impl Drop for Server {
+impl Drop for RecordingServer {
     fn drop(&mut self) {
-        self.shared.is_over.store(true, SeqCst);
+        self.shared.is_stopped.store(true, SeqCst);
         // Wakes the accept thread.
         let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port));
     }
@@ -124,21 +125,21 @@ impl Shared {
     fn serve(&self, protocol: Protocol, stream: TcpStream) -> io::Result<()> {
         let mut stream: Box<dyn Stream> = Box::new(stream);
         match protocol {
-            Protocol::Http => self.http(stream),
-            Protocol::Https => self.http(self.secure(stream)?),
-            Protocol::Smtp => self.smtp(stream),
-            Protocol::Smtps => self.smtp(self.secure(stream)?),
-            Protocol::Text => io::read_to_string(stream).map(|text| self.keep(text)),
+            Protocol::Http => self.serve_http(stream),
+            Protocol::Https => self.serve_http(self.accept_tls(stream)?),
+            Protocol::Smtp => self.serve_smtp(stream),
+            Protocol::Smtps => self.serve_smtp(self.accept_tls(stream)?),
+            Protocol::Text => io::read_to_string(stream).map(|text| self.record(text)),
             Protocol::Endless => io::copy(&mut io::repeat(b'2'), &mut stream).map(drop),
         }
     }
 
-    fn secure(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    fn accept_tls(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let connection = ServerConnection::new(self.tls.clone()).map_err(io::Error::other)?;
         Ok(Box::new(StreamOwned::new(connection, stream)))
     }
 
-    fn http(&self, stream: Box<dyn Stream>) -> io::Result<()> {
+    fn serve_http(&self, stream: Box<dyn Stream>) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let head = read_up_to(&mut stream, "\r\n\r\n")?;
         let length =
@@ -148,21 +149,21 @@ impl Shared {
             true => io::read_to_string(GzDecoder::new(body))?,
             false => io::read_to_string(body)?,
         };
-        self.keep(head + &body);
+        self.record(head + &body);
         stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
     }
 
-    fn smtp(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
+    fn serve_smtp(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
         stream.write_all(b"220 localhost\r\n")?;
-        let (mut stream, mut said) = (BufReader::new(stream), String::new());
+        let (mut stream, mut transcript) = (BufReader::new(stream), String::new());
         loop {
             let line = read_up_to(&mut stream, "\r\n")?;
-            said += &line;
+            transcript += &line;
             let answer = match line.split_whitespace().next().unwrap_or_default() {
                 "EHLO" => "250-localhost\r\n250-STARTTLS\r\n250 AUTH PLAIN\r\n",
                 "STARTTLS" => {
                     stream.get_mut().write_all(b"220 go on\r\n")?;
-                    stream = BufReader::new(self.secure(stream.into_inner())?);
+                    stream = BufReader::new(self.accept_tls(stream.into_inner())?);
                     continue;
                 }
                 "AUTH" => "235 welcome\r\n",
@@ -170,8 +171,9 @@ impl Shared {
                 "DATA" => {
                     stream.get_mut().write_all(b"354 go on\r\n")?;
                     // Undo the soft line breaks of quoted-printable (RFC 2045, section 6.7).
-                    self.keep(
-                        said.clone() + &read_up_to(&mut stream, "\r\n.\r\n")?.replace("=\r\n", ""),
+                    self.record(
+                        transcript.clone()
+                            + &read_up_to(&mut stream, "\r\n.\r\n")?.replace("=\r\n", ""),
                     );
                     "250 taken\r\n"
                 }
@@ -182,8 +184,8 @@ impl Shared {
         }
     }
 
-    fn keep(&self, said: String) {
-        self.got.lock().expect("no thread fails with it").push(said);
+    fn record(&self, transcript: String) {
+        self.received.lock().expect("no thread fails with it").push(transcript);
     }
 }
 

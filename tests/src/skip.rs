@@ -6,12 +6,12 @@
 use std::io::{self, Write};
 use std::{env, thread};
 
-/// The variable that turns [`skipped`] from a failure into a line of output.
+/// The variable that turns [`report_skip`] from a failure into a line of output.
 const ALLOW_SKIPS: &str = "PEERAGE_ALLOW_SKIPS";
 
 /// Fails the test for lack of something that can be installed or built.
 #[track_caller]
-pub fn missing(what: &str) -> ! {
+pub fn fail_missing(what: &str) -> ! {
     panic!("this test needs {what}; see docs/testing.md")
 }
 
@@ -19,7 +19,7 @@ pub fn missing(what: &str) -> ! {
 #[track_caller]
 pub fn require_programs(programs: &[&str]) {
     if let Some(program) = programs.iter().find(|program| !is_installed(program)) {
-        missing(&format!("the program {program}"));
+        fail_missing(&format!("the program {program}"));
     }
 }
 
@@ -35,7 +35,7 @@ pub fn is_installed(program: &str) -> bool {
 /// # Panics
 /// Unless `PEERAGE_ALLOW_SKIPS` is 1.
 #[track_caller]
-pub fn skipped(why: &str) {
+pub fn report_skip(why: &str) {
     let is_allowed = env::var_os(ALLOW_SKIPS).is_some_and(|value| value == "1");
     assert!(is_allowed, "this test cannot run here: {why}; {ALLOW_SKIPS}=1 skips such tests");
     let line = format!("\nSKIPPED {}: {why}\n", thread::current().name().unwrap_or_default());

@@ -13,12 +13,12 @@ use peerage::access::HostUser;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use crate::client::{Answer, Connection};
-use crate::patience::SOON;
-use crate::{Agent, Ran, binary, command, skipped};
+use crate::client::{AgentResponse, Connection};
+use crate::wait::SOON;
+use crate::{Agent, ProcessOutput, binary, command, report_skip};
 
 /// The first UID of the test users, in a range that real users do not have.
-const FIRST: u32 = 61_000;
+const FIRST_UID: u32 = 61_000;
 
 /// An unprivileged local user, or root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl User {
 
     /// Returns the `number`th unprivileged user, or `None` if this process is not root.
     pub fn nth(number: u32) -> Option<Self> {
-        rustix::process::geteuid().is_root().then_some(Self(FIRST + number))
+        rustix::process::geteuid().is_root().then_some(Self(FIRST_UID + number))
     }
 
     /// Makes the agent's socket and, for [`User::cli`], a copy of the binary accessible to all
@@ -38,7 +38,7 @@ impl User {
     ///
     /// # Panics
     /// If the test's directory cannot be written.
-    pub fn let_all_in(agent: &Agent) {
+    pub fn allow_all_users(agent: &Agent) {
         let binary = agent.file("peerage");
         fs::copy(binary::peerage(), &binary).expect("the binary can be copied");
         let home = binary.parent().expect("a file lies in a folder");
@@ -67,15 +67,20 @@ impl User {
     }
 
     /// Opens idle connections. Those that are refused immediately are omitted.
-    pub fn idle(self, agent: &Agent, connections: usize) -> Vec<UnixStream> {
+    pub fn open_idle(self, agent: &Agent, connections: usize) -> Vec<UnixStream> {
         let socket = agent.socket();
         (0..connections).filter_map(|_| self.connect(&socket).ok()).collect()
     }
 
     /// Sends a GET for `path` on `times` connections, without reading the responses.
-    pub fn unread(self, agent: &Agent, path: &str, times: usize) -> Vec<UnixStream> {
+    pub fn request_without_reading(
+        self,
+        agent: &Agent,
+        path: &str,
+        times: usize,
+    ) -> Vec<UnixStream> {
         let request = format!("GET /api/v1/{path} HTTP/1.1\r\nHost: peerage\r\n\r\n");
-        let mut open = self.idle(agent, times);
+        let mut open = self.open_idle(agent, times);
         open.retain_mut(|stream| stream.write_all(request.as_bytes()).is_ok());
         open
     }
@@ -84,16 +89,16 @@ impl User {
     ///
     /// # Errors
     /// If the connection fails.
-    pub fn get(self, agent: &Agent, path: &str) -> io::Result<Answer> {
-        Connection::over(self.connect(&agent.socket())?)?.ask("GET", path, None, &[])
+    pub fn get(self, agent: &Agent, path: &str) -> io::Result<AgentResponse> {
+        Connection::from_stream(self.connect(&agent.socket())?)?.request("GET", path, None, &[])
     }
 
-    /// Runs the CLI as this user. Call [`User::let_all_in`] first.
-    pub fn cli(self, agent: &Agent, args: &[&str]) -> Ran {
+    /// Runs the CLI as this user. Call [`User::allow_all_users`] first.
+    pub fn cli(self, agent: &Agent, args: &[&str]) -> ProcessOutput {
         let mut command = Command::new(agent.file("peerage"));
-        command::clean(&mut command);
+        command::clean_env(&mut command);
         command.uid(self.0).gid(self.0);
-        Ran::run(command.arg("--socket").arg(agent.socket()).args(args), "")
+        ProcessOutput::run(command.arg("--socket").arg(agent.socket()).args(args), "")
     }
 }
 
@@ -107,7 +112,7 @@ pub fn own_name() -> String {
 ///
 /// # Panics
 /// If its blocking mode cannot be changed.
-pub fn is_answered(stream: &UnixStream) -> bool {
+pub fn has_unread_data(stream: &UnixStream) -> bool {
     stream.set_nonblocking(true).expect("a socket is as it was");
     let mut byte = [std::mem::MaybeUninit::uninit()];
     let peeked = rustix::net::recv(stream, &mut byte, rustix::net::RecvFlags::PEEK);
@@ -132,12 +137,12 @@ pub fn first_line(mut stream: &UnixStream) -> String {
 
 /// Starts an agent that other local users can reach. Prints a skip notice and returns `None` if
 /// this process is not root.
-pub fn open_agent() -> Option<Agent> {
+pub fn start_multi_user_agent() -> Option<Agent> {
     if User::nth(0).is_none() {
-        skipped("only root can be other users of the host");
+        report_skip("only root can be other users of the host");
         return None;
     }
     let agent = Agent::start("pve-1");
-    User::let_all_in(&agent);
+    User::allow_all_users(&agent);
     Some(agent)
 }

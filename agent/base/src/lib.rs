@@ -1,4 +1,4 @@
 //! Utilities for the agent's other crates: a caching DNS resolver and log throttling.
 
-pub mod repeats;
+pub mod log_throttle;
 pub mod resolver;

@@ -45,14 +45,14 @@ pub struct AgentArgs {
 /// are half a megabyte of code, which would stay resident in the agent.
 #[derive(Debug, Parser)]
 #[command(disable_help_flag = true)]
-pub(super) struct AgentLine {
+pub(super) struct AgentCommandLine {
     #[arg(long)]
     pub(super) socket: Option<PathBuf>,
     #[command(flatten)]
     pub(super) args: AgentArgs,
 }
 
-impl AgentLine {
+impl AgentCommandLine {
     /// Returns `None` for other commands, usage errors and help, which
     /// [`CommandLine`](super::CommandLine) handles.
     pub(super) fn read(arguments: &[OsString]) -> Option<Self> {

@@ -6,7 +6,7 @@ use peerage_api::access::{CreateToken, ListTokens, RevokeToken};
 
 use super::table::Table;
 use super::text::or_unknown;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Manage API tokens.
 #[derive(Debug, Subcommand)]
@@ -38,7 +38,11 @@ pub struct CreateArgs {
     ttl: Option<Span>,
 }
 
-pub(super) async fn run(command: TokenCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn run(
+    command: TokenCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
         TokenCommand::Create(CreateArgs { name, user, scope, ttl }) => {
             let made =
@@ -52,7 +56,7 @@ pub(super) async fn run(command: TokenCommand, client: &Client, console: &mut Co
                 Some(expires) => format!("until {expires}"),
                 None => "without expiry".to_owned(),
             };
-            console.say(format_args!(
+            console.info(format_args!(
                 "\nThe token has the permissions of {}, limited to its scopes ({}), {until}. It is \
                  not shown again.\nPrograms send it over HTTPS: curl -H 'Authorization: Bearer \
                  TOKEN' ...; the page /api of any node documents the API.",
@@ -67,7 +71,7 @@ pub(super) async fn run(command: TokenCommand, client: &Client, console: &mut Co
                 return console.json(&tokens);
             }
             if tokens.is_empty() {
-                console.say("no tokens: `peerage token create NAME --user USER` creates one");
+                console.info("no tokens: `peerage token create NAME --user USER` creates one");
                 return Ok(());
             }
             let mut table = Table::new(&["NAME", "USER", "SCOPES", "EXPIRES", "USED"]);
@@ -87,7 +91,7 @@ pub(super) async fn run(command: TokenCommand, client: &Client, console: &mut Co
             if console.wants_json() {
                 return console.json(&token);
             }
-            console.say(format_args!("the token {} is revoked", token.name));
+            console.info(format_args!("the token {} is revoked", token.name));
             Ok(())
         }
     }

@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::table::Table;
 use super::text::{count, short, size};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Back up a node's cluster data to a file.
 #[derive(Debug, Args)]
@@ -27,35 +27,35 @@ pub struct BackupArgs {
     force: bool,
 }
 
-pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Console) -> CliResult {
     let BackupArgs { file, with_identity, force } = args;
-    check_place(&file, force)?;
+    check_destination(&file, force)?;
     let folder = match file.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let unwritten = |error: &dyn std::fmt::Display| {
+    let write_error = |error: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Failed, format!("cannot write {}: {error}", file.display()))
     };
     // Catch signals, so that the temporary file is removed on exit.
-    let caught = |kind| signal(kind).map_err(|error| unwritten(&error));
+    let caught = |kind| signal(kind).map_err(|error| write_error(&error));
     let mut interrupt = caught(SignalKind::interrupt())?;
     let mut terminate = caught(SignalKind::terminate())?;
     // Temporary files are created readable by the owner only.
     let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
-    let mut partial = partial.map_err(|error| unwritten(&error))?;
+    let mut partial = partial.map_err(|error| write_error(&error))?;
     let request = MakeBackup { with_identity };
     let mut to = BufWriter::new(partial.as_file_mut());
     let saving = client.save(&request, |piece| to.write_all(piece));
     let saved = tokio::select! {
-        saved = console.attend("backing up", saving) => saved,
-        _ = interrupt.recv() => Err(stopped()),
-        _ = terminate.recv() => Err(stopped()),
+        saved = console.with_progress("backing up", saving) => saved,
+        _ = interrupt.recv() => Err(interrupted_error()),
+        _ = terminate.recv() => Err(interrupted_error()),
     };
     saved?;
-    to.flush().map_err(|error| unwritten(&error))?;
+    to.flush().map_err(|error| write_error(&error))?;
     drop(to);
-    partial.as_file().sync_all().map_err(|error| unwritten(&error))?;
+    partial.as_file().sync_all().map_err(|error| write_error(&error))?;
     let contents = (client.backups()?.look)(partial.path()).map_err(|error| ApiError {
         message: format!("the backup from the agent failed verification: {}", error.message),
         ..error
@@ -64,7 +64,7 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
         true => partial.persist(&file),
         false => partial.persist_noclobber(&file),
     };
-    kept.map_err(|error| unwritten(&error.error))?;
+    kept.map_err(|error| write_error(&error.error))?;
     if let Ok(folder) = fs::File::open(folder) {
         // Not every file system supports syncing a directory.
         let _ = folder.sync_all();
@@ -72,20 +72,20 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
     if console.wants_json() {
         return console.json(&contents);
     }
-    console.table(&shown(&contents))?;
-    console.say(format_args!("written to {} and verified", file.display()));
+    console.table(&contents_table(&contents))?;
+    console.info(format_args!("written to {} and verified", file.display()));
     if contents.identity {
-        console.say("it contains the private keys of this node: keep it as safe as a password");
+        console.info("it contains the private keys of this node: keep it as safe as a password");
     }
     Ok(())
 }
 
-fn stopped() -> ApiError {
+fn interrupted_error() -> ApiError {
     ApiError::new(ErrorCode::Failed, "nothing was written: the command was stopped")
 }
 
 /// Checks that the target path is free, or is a regular file that may be replaced.
-fn check_place(file: &Path, force: bool) -> Result<(), ApiError> {
+fn check_destination(file: &Path, force: bool) -> Result<(), ApiError> {
     let shown = file.display();
     match fs::metadata(file) {
         Ok(found) if !found.is_file() => {
@@ -102,7 +102,7 @@ fn check_place(file: &Path, force: bool) -> Result<(), ApiError> {
 }
 
 /// Renders the contents of a backup as a table.
-pub(super) fn shown(contents: &BackupContents) -> Table {
+pub(super) fn contents_table(contents: &BackupContents) -> Table {
     let names = |names: &[String]| match names {
         [] => "none".to_owned(),
         names => format!("{}: {}", names.len(), names.join(", ")),

@@ -13,27 +13,27 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use peerage_api::text::url_encoded;
 use peerage_api::{
-    ApiError, Ends, ErrorCode, IF_MATCH, Item, LAST_EVENT_ID, LOOKING_MAX, Operation, Outline,
-    Output, Place, ROOT, Raw, Streamed,
+    ApiError, ErrorCode, FiniteResponse, IF_MATCH, Item, LAST_EVENT_ID, Operation, Outline, Output,
+    ParamLocation, READ_TIMEOUT, ROOT, Raw, Streamed,
 };
 use serde_json::{Map, Value};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::answerer::{Answerer, HANGING_HINT, not_understood};
-use super::kept::Backups;
-use super::reaching::unreachable;
+use super::connect_error::connect_error;
+use super::offline::Backups;
+use super::peer_process::{AgentPeerProcess, HANGING_HINT, invalid_response_error};
 use super::sse::Subscription;
 
 /// Maximum size of a response, in bytes. Far above the size of all settings of a cluster.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// Timeout for the agent to accept a connection, and the retry interval.
-const CONNECTING_MAX: Duration = LOOKING_MAX;
+const CONNECT_TIMEOUT: Duration = READ_TIMEOUT;
 const CONNECT_EVERY: Duration = Duration::from_millis(50);
 
 /// Idle timeout while reading a response body.
-const PAUSE_MAX: Duration = LOOKING_MAX;
+const IDLE_TIMEOUT: Duration = READ_TIMEOUT;
 
 /// A client for the agent on one socket. Opens a new connection for each operation.
 #[derive(Debug, Clone)]
@@ -55,13 +55,13 @@ impl Client {
 
     /// Enables reading backup files.
     #[must_use]
-    pub fn reading(self, backups: Backups) -> Self {
+    pub fn with_backups(self, backups: Backups) -> Self {
         Self { backups: Some(backups), ..self }
     }
 
     /// Returns a client that queries the backup at `file`, if given, instead of an agent.
     #[must_use]
-    pub(super) fn on(&self, file: Option<PathBuf>) -> Self {
+    pub(super) fn with_backup_file(&self, file: Option<PathBuf>) -> Self {
         Self { file, ..self.clone() }
     }
 
@@ -81,13 +81,13 @@ impl Client {
     ///
     /// # Errors
     /// The agent's error, or [`ErrorCode::Unreachable`] if no agent is listening or it hangs.
-    pub async fn call<O: Operation<Answer: Ends>>(
+    pub async fn call<O: Operation<Answer: FiniteResponse>>(
         &self,
         operation: &O,
     ) -> Result<Output<O>, ApiError> {
         let fields = serde_json::to_value(operation);
         let body = self.call_untyped(fields, Outline::of::<O>(), operation.patience()).await?;
-        serde_json::from_slice(&body).map_err(|error| not_understood(&error))
+        serde_json::from_slice(&body).map_err(|error| invalid_response_error(&error))
     }
 
     /// Returns the response as JSON. Not generic, so that it is compiled once for all operations.
@@ -95,15 +95,15 @@ impl Client {
         &self,
         fields: serde_json::Result<Value>,
         outline: Outline,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Bytes, ApiError> {
-        let fields = fields.map_err(|error| unfit(&error))?;
+        let fields = fields.map_err(|error| encode_error(&error))?;
         if let Some(file) = &self.file {
             return Ok((self.backups()?.ask)(file, outline, fields)?.to_string().into());
         }
         let request = request(fields, outline, self.node.as_deref())?;
-        let (answer, agent) = self.answer(request, patience).await?;
-        whole(answer.into_body(), &agent).await
+        let (answer, agent) = self.send(request, time_limit).await?;
+        read_body(answer.into_body(), &agent).await
     }
 
     /// Downloads a file and passes each chunk to `keep`.
@@ -116,9 +116,9 @@ impl Client {
         mut keep: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), ApiError> {
         let request = self.request(operation)?;
-        let (answer, agent) = self.answer(request, operation.patience()).await?;
+        let (answer, agent) = self.send(request, operation.patience()).await?;
         let mut body = answer.into_body();
-        while let Some(piece) = next(&mut body, &agent).await? {
+        while let Some(piece) = next_chunk(&mut body, &agent).await? {
             let unkept = |error| ApiError::new(ErrorCode::Failed, format!("cannot write: {error}"));
             keep(&piece).map_err(unkept)?;
         }
@@ -134,35 +134,37 @@ impl Client {
         operation: &impl Operation<Answer = Streamed<T>>,
     ) -> Result<Subscription<T>, ApiError> {
         let request = self.request(operation)?;
-        let (answer, agent) = self.answer(request, operation.patience()).await?;
+        let (answer, agent) = self.send(request, operation.patience()).await?;
         Ok(Subscription::new(answer.into_body(), agent))
     }
 
     /// Builds the HTTP request for an operation, following the conventions of [`peerage_api`].
     fn request<O: Operation>(&self, operation: &O) -> Result<Request<Full<Bytes>>, ApiError> {
-        let fields = serde_json::to_value(operation).map_err(|error| unfit(&error))?;
+        let fields = serde_json::to_value(operation).map_err(|error| encode_error(&error))?;
         request(fields, Outline::of::<O>(), self.node.as_deref())
     }
 
     /// Sends a request. Returns the successful response and the agent process that sent it.
-    async fn answer(
+    async fn send(
         &self,
         request: Request<Full<Bytes>>,
-        patience: Duration,
-    ) -> Result<(Response<Incoming>, Answerer), ApiError> {
+        time_limit: Duration,
+    ) -> Result<(Response<Incoming>, AgentPeerProcess), ApiError> {
         let stream = self.connect().await?;
-        let agent = Answerer::of(&stream, patience > LOOKING_MAX);
+        let agent = AgentPeerProcess::of(&stream, time_limit > READ_TIMEOUT);
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|e| self.broken(&e))?;
+            http1::handshake(TokioIo::new(stream)).await.map_err(|e| self.disconnect_error(&e))?;
         // This task drives the connection and ends once the response has been read.
         tokio::spawn(connection);
-        let response = timeout(patience, sender.send_request(request)).await;
-        let response = response.map_err(|_| agent.hangs(patience))?.map_err(|e| self.broken(&e))?;
+        let response = timeout(time_limit, sender.send_request(request)).await;
+        let response = response
+            .map_err(|_| agent.timeout_error(time_limit))?
+            .map_err(|e| self.disconnect_error(&e))?;
         if response.status().is_success() {
             return Ok((response, agent));
         }
         let status = response.status();
-        let body = whole(response.into_body(), &agent).await?;
+        let body = read_body(response.into_body(), &agent).await?;
         Err(serde_json::from_slice(&body).unwrap_or_else(|_| {
             ApiError::new(ErrorCode::Failed, format!("the agent answered {status}"))
         }))
@@ -170,7 +172,7 @@ impl Client {
 
     /// Connects to the socket. An agent whose accept queue stays full is treated as hung.
     async fn connect(&self) -> Result<UnixStream, ApiError> {
-        let deadline = Instant::now() + CONNECTING_MAX;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             match UnixStream::connect(&self.socket).await {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -186,12 +188,12 @@ impl Client {
                     }
                     sleep(CONNECT_EVERY).await;
                 }
-                connected => return connected.map_err(|error| unreachable(&self.socket, &error)),
+                connected => return connected.map_err(|error| connect_error(&self.socket, &error)),
             }
         }
     }
 
-    fn broken(&self, error: &hyper::Error) -> ApiError {
+    fn disconnect_error(&self, error: &hyper::Error) -> ApiError {
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
         let message = format!("the agent closed the connection before responding ({error}{cause})");
         ApiError::new(ErrorCode::Unreachable, message)
@@ -200,21 +202,22 @@ impl Client {
 }
 
 /// Reads a whole response body.
-async fn whole(body: Incoming, agent: &Answerer) -> Result<Bytes, ApiError> {
-    let mut body = Limited::new(body, ANSWER_BYTES_MAX);
+async fn read_body(body: Incoming, agent: &AgentPeerProcess) -> Result<Bytes, ApiError> {
+    let mut body = Limited::new(body, RESPONSE_BYTES_MAX);
     let mut bytes = BytesMut::new();
-    while let Some(piece) = next(&mut body, agent).await? {
+    while let Some(piece) = next_chunk(&mut body, agent).await? {
         bytes.extend_from_slice(&piece);
     }
     Ok(bytes.freeze())
 }
 
 /// Reads the next chunk of a body, or `None` at its end.
-async fn next<B>(body: &mut B, agent: &Answerer) -> Result<Option<Bytes>, ApiError>
+async fn next_chunk<B>(body: &mut B, agent: &AgentPeerProcess) -> Result<Option<Bytes>, ApiError>
 where
     B: Body<Data = Bytes, Error: std::fmt::Display> + Unpin,
 {
-    let frame = timeout(PAUSE_MAX, body.frame()).await.map_err(|_| agent.hangs(PAUSE_MAX))?;
+    let frame =
+        timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| agent.timeout_error(IDLE_TIMEOUT))?;
     let broke_off = |error: B::Error| {
         ApiError::new(ErrorCode::Unreachable, format!("the agent's response was cut off: {error}"))
     };
@@ -223,7 +226,7 @@ where
 }
 
 /// Returns the error for an operation that cannot be encoded as a request.
-fn unfit(error: &dyn std::fmt::Display) -> ApiError {
+fn encode_error(error: &dyn std::fmt::Display) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, format!("cannot build the request: {error}"))
 }
 
@@ -234,7 +237,7 @@ fn request(
     node: Option<&str>,
 ) -> Result<Request<Full<Bytes>>, ApiError> {
     let Value::Object(mut fields) = fields else {
-        return Err(unfit(&format_args!("{fields} is not a map")));
+        return Err(encode_error(&format_args!("{fields} is not a map")));
     };
     fields.retain(|_, value| !value.is_null());
 
@@ -244,18 +247,18 @@ fn request(
         [(IF_MATCH, "if-match", "\""), (LAST_EVENT_ID, "last-event-id", "")]
     {
         if let Some(value) = fields.remove(field) {
-            request = request.header(header, format!("{quote}{}{quote}", word(&value)));
+            request = request.header(header, format!("{quote}{}{quote}", param_string(&value)));
         }
     }
     let mut separator = '?';
     fields.retain(|name, value| {
-        let in_query = outline.place(name) == Place::Query;
+        let in_query = outline.location(name) == ParamLocation::Query;
         if in_query {
             uri.push(separator);
             separator = '&';
             uri.push_str(&url_encoded(name, false));
             uri.push('=');
-            uri.push_str(&url_encoded(&word(value), false));
+            uri.push_str(&url_encoded(&param_string(value), false));
         }
         !in_query
     });
@@ -265,7 +268,7 @@ fn request(
     } else {
         Bytes::new()
     };
-    request.uri(uri).body(Full::new(body)).map_err(|e| unfit(&e))
+    request.uri(uri).body(Full::new(body)).map_err(|e| encode_error(&e))
 }
 
 /// Builds the URL path, and removes the path parameters from `fields`.
@@ -287,7 +290,7 @@ fn path(
         };
         let rest = name.strip_prefix('*');
         let name = rest.unwrap_or(name);
-        let value = fields.remove(name).map(|value| word(&value)).unwrap_or_default();
+        let value = fields.remove(name).map(|value| param_string(&value)).unwrap_or_default();
         if value.is_empty() {
             return Err(ApiError::new(ErrorCode::BadRequest, format!("the {name} is empty")));
         }
@@ -297,7 +300,7 @@ fn path(
 }
 
 /// Formats a parameter: a string verbatim, anything else as JSON.
-fn word(value: &Value) -> String {
+fn param_string(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -319,7 +322,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_agent_that_takes_in_and_says_nothing_is_told_by_its_process() {
+    async fn hung_agent_is_reported_with_its_pid() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         let _silent = tokio::net::UnixListener::bind(&socket).unwrap();
@@ -347,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_agent_whose_queue_is_full_does_not_answer() {
+    async fn full_accept_queue_times_out() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         let silent = std::os::unix::net::UnixListener::bind(&socket).unwrap();
@@ -364,7 +367,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_or_a_stream_that_stops_in_its_middle_is_not_waited_for() {
+    async fn stalled_response_or_stream_times_out() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         let listener = tokio::net::UnixListener::bind(&socket).unwrap();
@@ -378,26 +381,26 @@ mod tests {
         });
         let client = Client::new(&socket);
         let (answer, agent) =
-            client.answer(asked(&GetStatus {}, None).unwrap(), LOOKING_MAX).await.unwrap();
+            client.send(build_request(&GetStatus {}, None).unwrap(), READ_TIMEOUT).await.unwrap();
         let mut stream = client.follow(&FollowEvents::default()).await.unwrap();
-        while stream.place().is_none() {
+        while stream.last_event_id().is_none() {
             let _ = timeout(Duration::from_millis(5), stream.next()).await;
         }
-        assert_eq!(stream.place(), Some("7-1"));
+        assert_eq!(stream.last_event_id(), Some("7-1"));
 
         // No more data arrives from here on, so let the clock auto-advance.
         tokio::time::pause();
         let began = Instant::now();
         let broken = stream.next().await.unwrap_err();
         assert_eq!(began.elapsed().as_secs(), 15);
-        for error in [broken, whole(answer.into_body(), &agent).await.unwrap_err()] {
+        for error in [broken, read_body(answer.into_body(), &agent).await.unwrap_err()] {
             assert_eq!(error.code, ErrorCode::Unreachable);
             assert!(error.message.contains("does not answer"), "{error}");
         }
     }
 
     #[tokio::test]
-    async fn each_field_travels_where_it_belongs() {
+    async fn fields_go_into_path_query_header_and_body() {
         let operation = SetFields {
             path: "storage/a b/é%2F".into(),
             set: BTreeMap::from([("x".to_owned(), json!(1))]),
@@ -405,7 +408,7 @@ mod tests {
             wait: Wait::Majority,
             ..SetFields::default()
         };
-        let request = asked(&operation, None).unwrap();
+        let request = build_request(&operation, None).unwrap();
         assert_eq!(request.method(), "PATCH");
         let uri = "/api/v1/settings/storage/a%20b/%C3%A9%252F?wait=majority";
         assert_eq!(request.uri(), uri);
@@ -418,12 +421,12 @@ mod tests {
     }
 
     #[test]
-    fn a_slash_in_a_name_does_not_divide_the_path() {
+    fn slash_in_a_name_is_percent_encoded() {
         let operation = RenameMember { node: "a/b".into(), name: "c".into() };
-        assert_eq!(asked(&operation, None).unwrap().uri(), "/api/v1/members/a%2Fb");
+        assert_eq!(build_request(&operation, None).unwrap().uri(), "/api/v1/members/a%2Fb");
     }
 
-    fn asked<O: Operation>(
+    fn build_request<O: Operation>(
         operation: &O,
         node: Option<&str>,
     ) -> Result<Request<Full<Bytes>>, ApiError> {
@@ -431,14 +434,14 @@ mod tests {
     }
 
     #[test]
-    fn another_node_is_asked_by_its_name_in_the_path() {
-        let request = asked(&GetStatus {}, Some("pve/3")).unwrap();
+    fn forwarded_request_names_the_node_in_the_path() {
+        let request = build_request(&GetStatus {}, Some("pve/3")).unwrap();
         assert_eq!(request.uri(), "/api/v1/nodes/pve%2F3/status");
     }
 
     #[test]
     fn an_empty_path_is_not_sent() {
-        let error = asked(&SetFields::default(), None).unwrap_err();
+        let error = build_request(&SetFields::default(), None).unwrap_err();
         assert_eq!(
             (error.code, error.message.as_str()),
             (ErrorCode::BadRequest, "the path is empty")
@@ -453,7 +456,7 @@ mod tests {
             limit: NonZeroU32::new(3),
             ..FollowEvents::default()
         };
-        let request = asked(&operation, None).unwrap();
+        let request = build_request(&operation, None).unwrap();
         assert_eq!(request.uri(), "/api/v1/events?follow=false&limit=3");
         assert_eq!(request.headers()["last-event-id"], "41");
     }

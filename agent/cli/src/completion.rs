@@ -14,18 +14,18 @@ use peerage_api::certs::{DIRECTORIES, ListAccounts, ListCerts, ListPlugins};
 use peerage_api::members::ListMembers;
 use peerage_api::schema::ListSections;
 use peerage_api::settings::{GetDocument, ListDocuments};
-use peerage_api::{Ends, Operation, Output};
+use peerage_api::{FiniteResponse, Operation, Output};
 
 use super::{Client, CommandLine};
 
 /// Timeout for a completion request to the agent.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The agent's socket. A static, because completers cannot be given arguments.
 static SOCKET: OnceLock<PathBuf> = OnceLock::new();
 
 /// If the shell requested completions, prints them and exits the process. Otherwise does nothing.
-pub fn answer_shell(socket: PathBuf) {
+pub fn handle_shell_completion(socket: PathBuf) {
     let _ = SOCKET.set(socket);
     CompleteEnv::with_factory(CommandLine::command).complete();
 }
@@ -33,9 +33,9 @@ pub fn answer_shell(socket: PathBuf) {
 /// Completes member names.
 pub(super) fn nodes() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
-        let members = ask(&ListMembers {}).unwrap_or_default();
-        offered(
-            members.into_iter().map(|member| (member.name, member.state.word().to_owned())),
+        let members = query_agent(&ListMembers {}).unwrap_or_default();
+        candidates(
+            members.into_iter().map(|member| (member.name, member.state.as_str().to_owned())),
             current,
         )
     })
@@ -46,65 +46,66 @@ pub(super) fn paths() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let prefix = current.to_string_lossy().into_owned();
         let documents =
-            ask(&ListDocuments { prefix, ..ListDocuments::default() }).unwrap_or_default();
+            query_agent(&ListDocuments { prefix, ..ListDocuments::default() }).unwrap_or_default();
         let documents = documents.into_iter().map(|document| (document.path, String::new()));
-        let sections = ask(&ListSections::default()).unwrap_or_default().into_iter();
+        let sections = query_agent(&ListSections::default()).unwrap_or_default().into_iter();
         let sections = sections.map(|section| match section.id {
             Some(_) => (format!("{}/", section.name), section.about),
             None => (section.name, section.about),
         });
-        offered(documents.chain(sections), current)
+        candidates(documents.chain(sections), current)
     })
 }
 
 /// Completes settings sections.
 pub(super) fn sections() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
-        let sections = ask(&ListSections::default()).unwrap_or_default().into_iter();
-        offered(sections.map(|section| (section.name, section.about)), current)
+        let sections = query_agent(&ListSections::default()).unwrap_or_default().into_iter();
+        candidates(sections.map(|section| (section.name, section.about)), current)
     })
 }
 
 /// Completes the fields of the document named earlier on the command line.
 pub(super) fn fields() -> ArgValueCompleter {
-    ArgValueCompleter::new(|current: &OsStr| offered(fields_of_document().into_iter(), current))
+    ArgValueCompleter::new(|current: &OsStr| candidates(fields_of_document().into_iter(), current))
 }
 
 /// Like [`fields`], with `=` appended.
 pub(super) fn assignments() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let fields = fields_of_document().into_iter();
-        offered(fields.map(|(name, about)| (format!("{name}="), about)), current)
+        candidates(fields.map(|(name, about)| (format!("{name}="), about)), current)
     })
 }
 
 /// Completes the fields of all types of a section, with `=` appended.
 pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
-        let sections = ask(&ListSections { section: section.to_owned() }).unwrap_or_default();
+        let sections =
+            query_agent(&ListSections { section: section.to_owned() }).unwrap_or_default();
         let own = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
         let all = own.chain(sections.iter().flat_map(|section| &section.fields));
         let all = all.map(|field| (format!("{}=", field.name), field.about.clone()));
-        offered(BTreeSet::from_iter(all).into_iter(), current)
+        candidates(BTreeSet::from_iter(all).into_iter(), current)
     })
 }
 
 /// Completes the types of a section.
 pub(super) fn types_of(section: &'static str) -> ArgValueCompleter {
     names(move || {
-        let sections = ask(&ListSections { section: section.to_owned() })?.into_iter();
+        let sections = query_agent(&ListSections { section: section.to_owned() })?.into_iter();
         Some(sections.flat_map(|section| section.types).map(|one| one.name).collect())
     })
 }
 
 /// Completes certificate names.
 pub(super) fn certs() -> ArgValueCompleter {
-    names(|| Some(ask(&ListCerts {})?.into_iter().map(|cert| cert.name).collect()))
+    names(|| Some(query_agent(&ListCerts {})?.into_iter().map(|cert| cert.name).collect()))
 }
 
 /// Completes ACME plugin names.
 pub(super) fn plugins() -> ArgValueCompleter {
-    names(|| Some(ask(&ListPlugins {})?.into_iter().map(|plugin| plugin.name).collect()))
+    names(|| Some(query_agent(&ListPlugins {})?.into_iter().map(|plugin| plugin.name).collect()))
 }
 
 /// Completes ACME account names.
@@ -123,12 +124,12 @@ pub(super) fn directories() -> ArgValueCompleter {
 }
 
 fn account_names() -> Option<Vec<String>> {
-    Some(ask(&ListAccounts {})?.into_iter().map(|account| account.name).collect())
+    Some(query_agent(&ListAccounts {})?.into_iter().map(|account| account.name).collect())
 }
 
 fn names(all: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
-        offered(all().into_iter().flatten().map(|name| (name, String::new())), current)
+        candidates(all().into_iter().flatten().map(|name| (name, String::new())), current)
     })
 }
 
@@ -140,13 +141,13 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
     let Some(path) = behind_settings.clone().find(|word| !word.starts_with('-')) else {
         return BTreeSet::new();
     };
-    let document = ask(&GetDocument { path: path.clone(), ..GetDocument::default() });
+    let document = query_agent(&GetDocument { path: path.clone(), ..GetDocument::default() });
     let fields = document.map(|document| document.fields).unwrap_or_default();
     let of_type = fields.get("type").and_then(|name| name.as_str()).map(str::to_owned);
     let typed = words.iter().find_map(|word| word.strip_prefix("type=").map(str::to_owned));
     let of_type = typed.or(of_type);
     let section =
-        ask(&ListSections { section: path.clone() }).unwrap_or_default().into_iter().next();
+        query_agent(&ListSections { section: path.clone() }).unwrap_or_default().into_iter().next();
     let Some(section) = section else {
         return fields.into_keys().map(|field| (field, String::new())).collect();
     };
@@ -160,7 +161,7 @@ fn fields_of_document() -> BTreeSet<(String, String)> {
     known
 }
 
-fn offered(
+fn candidates(
     all: impl Iterator<Item = (String, String)>,
     current: &OsStr,
 ) -> Vec<CompletionCandidate> {
@@ -174,9 +175,10 @@ fn offered(
 }
 
 /// Calls the agent. Returns `None` on an error or timeout.
-fn ask<O: Operation<Answer: Ends>>(operation: &O) -> Option<Output<O>> {
+fn query_agent<O: Operation<Answer: FiniteResponse>>(operation: &O) -> Option<Output<O>> {
     let client = Client::new(SOCKET.get()?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    runtime
-        .block_on(async { tokio::time::timeout(PATIENCE, client.call(operation)).await.ok()?.ok() })
+    runtime.block_on(async {
+        tokio::time::timeout(REQUEST_TIMEOUT, client.call(operation)).await.ok()?.ok()
+    })
 }

@@ -43,11 +43,11 @@ pub fn show(settings: Result<Vec<Setting>, ApiError>, console: &mut Console) -> 
             let value = match value {
                 Value::Null => text::UNKNOWN.to_owned(),
                 Value::Array(none) if none.is_empty() => text::UNKNOWN.to_owned(),
-                value => text::bare(value),
+                value => text::unquoted(value),
             };
             table.row([*key, &value, source]);
         }
         console.table(&table)
     });
-    console.end(shown)
+    console.finish(shown)
 }

@@ -5,18 +5,18 @@ use std::future::Future;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
 
-use peerage_api::{ApiError, ErrorCode, Exit, HowLong, text};
+use peerage_api::{ApiError, ErrorCode, Exit, HumanDuration, text};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
-use super::Stop;
-use super::qr::Picture;
+use super::CliError;
+use super::qr::TerminalQr;
 use super::table::Table;
 use super::text::printable;
 
 /// Delay before a command shows that it is waiting.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Refresh interval of the progress line.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
@@ -77,23 +77,23 @@ impl Console {
     }
 
     /// Returns whether stdout is a terminal.
-    pub(super) fn shows_to_a_person(&self) -> bool {
+    pub(super) fn stdout_is_terminal(&self) -> bool {
         self.terminal.out
     }
 
     /// Returns whether the user can be prompted.
-    pub(super) fn can_ask(&self) -> bool {
+    pub(super) fn can_prompt(&self) -> bool {
         self.terminal.input && self.terminal.err
     }
 
     /// Prints a line of data verbatim.
-    pub(super) fn line(&mut self, line: &str) -> Result<(), Stop> {
+    pub(super) fn line(&mut self, line: &str) -> Result<(), CliError> {
         writeln!(self.out, "{line}")?;
         Ok(self.out.flush()?)
     }
 
     /// Prints data as JSON: indented on a terminal, otherwise on one line.
-    pub(super) fn json(&mut self, data: &impl Serialize) -> Result<(), Stop> {
+    pub(super) fn json(&mut self, data: &impl Serialize) -> Result<(), CliError> {
         let text = match self.terminal.out {
             true => serde_json::to_string_pretty(data),
             false => serde_json::to_string(data),
@@ -103,24 +103,24 @@ impl Console {
 
     /// Prints data as indented JSON even if stdout is not a terminal, for output that is stored and
     /// diffed.
-    pub(super) fn json_text(&mut self, data: &impl Serialize) -> Result<(), Stop> {
+    pub(super) fn json_pretty(&mut self, data: &impl Serialize) -> Result<(), CliError> {
         let text = serde_json::to_string_pretty(data);
         self.line(&text.expect("API responses are maps with string keys"))
     }
 
     /// Prints one item of a stream as JSON on one line, even on a terminal.
-    pub(super) fn json_line(&mut self, data: &impl Serialize) -> Result<(), Stop> {
+    pub(super) fn json_line(&mut self, data: &impl Serialize) -> Result<(), CliError> {
         self.line(&serde_json::to_string(data).expect("API stream items are maps with string keys"))
     }
 
     /// Prints a table.
-    pub(super) fn table(&mut self, table: &Table) -> Result<(), Stop> {
+    pub(super) fn table(&mut self, table: &Table) -> Result<(), CliError> {
         write!(self.out, "{table}")?;
         Ok(self.out.flush()?)
     }
 
     /// Clears the screen before a redraw, if stdout is a terminal.
-    pub(super) fn clear_screen(&mut self) -> Result<(), Stop> {
+    pub(super) fn clear_screen(&mut self) -> Result<(), CliError> {
         if self.terminal.out {
             write!(self.out, "\x1b[H\x1b[J")?;
         }
@@ -128,21 +128,21 @@ impl Console {
     }
 
     /// Prints a message to stderr, unless `--json` was given.
-    pub(super) fn say(&mut self, words: impl Display) {
+    pub(super) fn info(&mut self, text: impl Display) {
         if !self.json {
             // A closed stderr must not fail the command: stdout may still be read.
-            let _ = writeln!(self.err, "{}", printable(&words.to_string()));
+            let _ = writeln!(self.err, "{}", printable(&text.to_string()));
         }
     }
 
     /// Prints a warning to stderr, even with `--json`.
-    pub fn warn(&mut self, words: impl Display) {
-        let _ = writeln!(self.err, "peerage: {}", printable(&words.to_string()));
+    pub fn warn(&mut self, text: impl Display) {
+        let _ = writeln!(self.err, "peerage: {}", printable(&text.to_string()));
     }
 
     /// Prints a picture to stderr, even with `--json`, and warns if the terminal is too small for
     /// it.
-    pub(super) fn show(&mut self, picture: &Picture) {
+    pub(super) fn show_picture(&mut self, picture: &TerminalQr) {
         let _ = writeln!(self.err, "{picture}");
         let size = self.terminal.err.then(|| tcgetwinsize(io::stderr()).ok()).flatten();
         // A terminal that does not know its size reports 0.
@@ -158,7 +158,7 @@ impl Console {
     }
 
     /// Prints `about` and asks a yes/no question. Any answer but `y` or `yes` means no.
-    pub(super) fn confirm(&mut self, about: &Table, question: &str) -> Result<bool, Stop> {
+    pub(super) fn confirm(&mut self, about: &Table, question: &str) -> Result<bool, CliError> {
         write!(self.err, "{about}{question} [y/N] ")?;
         self.err.flush()?;
         let answer = self.read_line()?.unwrap_or_default();
@@ -166,7 +166,11 @@ impl Console {
     }
 
     /// Prints what would be lost and asks the user to type `name`, which nobody does out of habit.
-    pub(super) fn confirm_by_name(&mut self, loss: &ApiError, name: &str) -> Result<bool, Stop> {
+    pub(super) fn confirm_by_name(
+        &mut self,
+        loss: &ApiError,
+        name: &str,
+    ) -> Result<bool, CliError> {
         let (message, name) = (printable(&loss.message), printable(name));
         writeln!(self.err, "{message}")?;
         if let Some(hint) = &loss.hint {
@@ -178,7 +182,7 @@ impl Console {
     }
 
     /// Prompts for a secret, with terminal echo turned off.
-    pub(super) fn secret(&mut self, question: &str) -> Result<Option<String>, Stop> {
+    pub(super) fn prompt_secret(&mut self, question: &str) -> Result<Option<String>, CliError> {
         if !self.terminal.input {
             return self.read_line();
         }
@@ -199,28 +203,32 @@ impl Console {
 
     /// Reads a line from stdin, without its line ending or a leading byte order mark. Returns
     /// `None` at the end of input.
-    pub(super) fn read_line(&mut self) -> Result<Option<String>, Stop> {
+    pub(super) fn read_line(&mut self) -> Result<Option<String>, CliError> {
         let mut line = String::new();
-        let length = self.input.read_line(&mut line).map_err(|error| cannot_read(&error))?;
-        let line = text::without_mark(&line).trim_end_matches(['\r', '\n']);
+        let length = self.input.read_line(&mut line).map_err(|error| stdin_error(&error))?;
+        let line = text::strip_bom(&line).trim_end_matches(['\r', '\n']);
         Ok((length > 0).then(|| line.to_owned()))
     }
 
     /// Reads the rest of stdin.
-    pub(super) fn read_all(&mut self) -> Result<String, Stop> {
+    pub(super) fn read_all(&mut self) -> Result<String, CliError> {
         let mut text = String::new();
-        self.input.read_to_string(&mut text).map_err(|error| cannot_read(&error))?;
+        self.input.read_to_string(&mut text).map_err(|error| stdin_error(&error))?;
         Ok(text)
     }
 
     /// Awaits `work`. On a terminal, shows `doing` and the elapsed time after a second.
-    pub(super) async fn attend<T>(&mut self, doing: &str, work: impl Future<Output = T>) -> T {
-        self.attend_with(doing, async || None, work).await
+    pub(super) async fn with_progress<T>(
+        &mut self,
+        doing: &str,
+        work: impl Future<Output = T>,
+    ) -> T {
+        self.with_progress_detail(doing, async || None, work).await
     }
 
-    /// Like [`attend`](Self::attend), and also shows the text that `progress` returns on each
+    /// Like [`with_progress`](Self::with_progress), and also shows the text that `progress` returns on each
     /// refresh.
-    pub(super) async fn attend_with<T>(
+    pub(super) async fn with_progress_detail<T>(
         &mut self,
         doing: &str,
         progress: impl AsyncFn() -> Option<String>,
@@ -230,23 +238,23 @@ impl Console {
             return work.await;
         }
         let begun = Instant::now();
-        let mut ticks = tokio::time::interval_at(begun + PATIENCE, PROGRESS_EVERY);
-        let mut told = false;
+        let mut ticks = tokio::time::interval_at(begun + PROGRESS_DELAY, PROGRESS_EVERY);
+        let mut is_drawn = false;
         tokio::pin!(work);
         let done = loop {
             tokio::select! {
                 done = &mut work => break done,
                 _ = ticks.tick() => {
-                    told = true;
+                    is_drawn = true;
                     let progress = timeout(PROGRESS_EVERY, progress()).await.ok().flatten();
                     let progress = progress.map_or_else(String::new, |far| format!(": {}", printable(&far)));
-                    let passed = HowLong(Duration::from_secs(begun.elapsed().as_secs()));
+                    let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
                     let _ = write!(self.err, "{CLEAR_LINE}{doing}{progress} ... {passed}");
                     let _ = self.err.flush();
                 }
             }
         };
-        if told {
+        if is_drawn {
             let _ = write!(self.err, "{CLEAR_LINE}");
             let _ = self.err.flush();
         }
@@ -256,19 +264,19 @@ impl Console {
     /// Prints a string and returns the exit code.
     pub fn print(&mut self, text: &str) -> Exit {
         let printed = self.line(text);
-        self.end(printed)
+        self.finish(printed)
     }
 
-    /// Like [`end`](Self::end), for a command that does not use an agent.
+    /// Like [`finish`](Self::finish), for a command that does not use an agent.
     pub fn end_of(&mut self, outcome: Result<(), ApiError>) -> Exit {
-        self.end(outcome.map_err(Stop::Failed))
+        self.finish(outcome.map_err(CliError::Failed))
     }
 
     /// Prints the error, if any, and returns the exit code.
-    pub(super) fn end(&mut self, outcome: Result<(), Stop>) -> Exit {
+    pub(super) fn finish(&mut self, outcome: Result<(), CliError>) -> Exit {
         let error = match outcome {
-            Ok(()) | Err(Stop::PipeClosed) => return Exit::Done,
-            Err(Stop::Failed(error)) => error,
+            Ok(()) | Err(CliError::PipeClosed) => return Exit::Done,
+            Err(CliError::Failed(error)) => error,
         };
         // If stderr is closed too, only the exit code reports the error.
         let _ = match (self.json, &error.hint) {
@@ -300,6 +308,6 @@ fn restore_on_interrupt(before: Termios) {
     });
 }
 
-fn cannot_read(error: &io::Error) -> ApiError {
+fn stdin_error(error: &io::Error) -> ApiError {
     ApiError::new(ErrorCode::Failed, format!("cannot read stdin: {error}"))
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use peerage_api::node::CreateDataCenter;
 
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Create a cluster on this node.
 #[derive(Debug, Args)]
@@ -16,15 +16,15 @@ pub struct CreateArgs {
     private: bool,
 }
 
-pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Console) -> CliResult {
     let request = CreateDataCenter { name: args.name, private: args.private };
-    let created = console.attend("founding", client.call(&request)).await?;
+    let created = console.with_progress("founding", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&created);
     }
     let (datacenter, node) = (&created.datacenter.name, &created.node.name);
-    console.say(format_args!("created the cluster {datacenter}, with {node} as its first node"));
-    console.say(match request.private {
+    console.info(format_args!("created the cluster {datacenter}, with {node} as its first node"));
+    console.info(match request.private {
         true => {
             "users other than root and the group peerage see only the state of the nodes, such as \
              `status` and `members`"
@@ -34,6 +34,6 @@ pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Cons
              `peerage grant remove default:others` prevents that"
         }
     });
-    console.say("to add a node: run `peerage invite` here, and paste its output on the new node");
+    console.info("to add a node: run `peerage invite` here, and paste its output on the new node");
     Ok(())
 }

@@ -5,7 +5,7 @@ use peerage_api::events::{Event, FollowEvents};
 
 use super::follow::{GapArgs, follow, print_all};
 use super::text::{one_line, or_unknown};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Show the event log.
 #[derive(Debug, Args)]
@@ -17,7 +17,7 @@ pub struct EventsArgs {
     gaps: GapArgs,
 }
 
-pub(super) async fn events(args: EventsArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn events(args: EventsArgs, client: &Client, console: &mut Console) -> CliResult {
     let print = |event: &Event, console: &mut Console| match console.wants_json() {
         true => console.json_line(event),
         false => console.line(&line(event)),

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use peerage_api::events::{Gap, Told};
+use peerage_api::events::{Gap, StreamEntry};
 use peerage_api::{ApiError, ErrorCode, Item, Operation, Streamed};
 use tokio::time::Instant;
 
 use super::sse::Subscription;
-use super::{Client, Console, Outcome, Stop};
+use super::{CliError, CliResult, Client, Console};
 
 /// Retry interval while the agent is unreachable.
 const RETRY_EVERY: Duration = Duration::from_millis(500);
@@ -33,14 +33,14 @@ enum OnGap {
 
 impl GapArgs {
     /// Reports a gap (as a stream item with `--json`), and fails unless the command is to continue.
-    fn tell(&self, gap: Gap, console: &mut Console) -> Outcome {
-        let by_default = if console.shows_to_a_person() { OnGap::Continue } else { OnGap::Stop };
+    fn report_gap(&self, gap: Gap, console: &mut Console) -> CliResult {
+        let by_default = if console.stdout_is_terminal() { OnGap::Continue } else { OnGap::Stop };
         let stops = self.on_gap.unwrap_or(by_default) == OnGap::Stop;
         let message = gap.message.clone();
         if console.wants_json() {
-            console.json_line(&Told::<()>::Gap(gap))?;
+            console.json_line(&StreamEntry::<()>::Gap(gap))?;
         } else if !stops {
-            console.say(&message);
+            console.info(&message);
         }
         if !stops {
             return Ok(());
@@ -53,14 +53,14 @@ impl GapArgs {
 /// Prints the items of a stream until it ends. A returned error may be transient.
 pub(super) async fn print_all<T: Item>(
     items: &mut Subscription<T>,
-    print: &impl Fn(&T, &mut Console) -> Result<(), Stop>,
+    print: &impl Fn(&T, &mut Console) -> Result<(), CliError>,
     gaps: &GapArgs,
     console: &mut Console,
-) -> Outcome {
-    while let Some(told) = items.next().await? {
-        match told {
-            Told::Item(item) => print(&item, console)?,
-            Told::Gap(gap) => gaps.tell(gap, console)?,
+) -> CliResult {
+    while let Some(message_item) = items.next().await? {
+        match message_item {
+            StreamEntry::Item(item) => print(&item, console)?,
+            StreamEntry::Gap(gap) => gaps.report_gap(gap, console)?,
         }
     }
     Ok(())
@@ -70,27 +70,27 @@ pub(super) async fn print_all<T: Item>(
 /// last received position.
 pub(super) async fn follow<T: Item, O: Operation<Answer = Streamed<T>>>(
     from: impl Fn(Option<String>) -> O,
-    print: impl Fn(&T, &mut Console) -> Result<(), Stop>,
+    print: impl Fn(&T, &mut Console) -> Result<(), CliError>,
     gaps: &GapArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
-    let mut place = None;
+) -> CliResult {
+    let mut position = None;
     let mut items = client.follow(&from(None)).await?;
     loop {
         match print_all(&mut items, &print, gaps, console).await {
-            Err(Stop::Failed(error)) if !may_pass(&error) => return Err(error.into()),
-            Err(Stop::PipeClosed) => return Err(Stop::PipeClosed),
-            Ok(()) | Err(Stop::Failed(_)) => {}
+            Err(CliError::Failed(error)) if !is_transient(&error) => return Err(error.into()),
+            Err(CliError::PipeClosed) => return Err(CliError::PipeClosed),
+            Ok(()) | Err(CliError::Failed(_)) => {}
         }
-        place = items.place().map(str::to_owned).or(place);
-        let resumed = async || client.follow(&from(place.clone())).await;
-        items = again(resumed, console).await?;
+        position = items.last_event_id().map(str::to_owned).or(position);
+        let resumed = async || client.follow(&from(position.clone())).await;
+        items = retry(resumed, console).await?;
     }
 }
 
 /// Retries a request that failed because the agent is unavailable, for up to a minute.
-pub(super) async fn again<T>(
+pub(super) async fn retry<T>(
     ask: impl AsyncFn() -> Result<T, ApiError>,
     console: &mut Console,
 ) -> Result<T, ApiError> {
@@ -99,15 +99,15 @@ pub(super) async fn again<T>(
         loop {
             tokio::time::sleep(RETRY_EVERY).await;
             match ask().await {
-                Err(error) if may_pass(&error) && Instant::now() < deadline => {}
+                Err(error) if is_transient(&error) && Instant::now() < deadline => {}
                 answer => return answer,
             }
         }
     };
-    console.attend("waiting for the agent", asking).await
+    console.with_progress("waiting for the agent", asking).await
 }
 
 /// Returns whether a retry may succeed after this error.
-pub(super) fn may_pass(error: &ApiError) -> bool {
+pub(super) fn is_transient(error: &ApiError) -> bool {
     matches!(error.code, ErrorCode::Unreachable | ErrorCode::Busy)
 }

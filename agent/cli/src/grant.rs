@@ -6,7 +6,7 @@ use peerage_api::access::{AddGrant, Grant, ListGrants, RemoveGrant};
 
 use super::table::Table;
 use super::text::or_unknown;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Grant or deny roles.
 #[derive(Debug, Subcommand)]
@@ -52,16 +52,20 @@ pub struct AddArgs {
     forbid: bool,
 }
 
-pub(super) async fn run(command: GrantCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn run(
+    command: GrantCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
         GrantCommand::Add(args) => {
             let AddArgs { to, role, path, no_propagate, until, reason, forbid } = args;
             let propagate = !no_propagate;
             let request = AddGrant { to, role, path, propagate, until, reason, forbid };
             let grant = client.call(&request).await?;
-            told(&grant, "", console)?;
+            print_grant(&grant, "", console)?;
             if !console.wants_json() {
-                tell_of_default(&grant, console);
+                warn_about_default(&grant, console);
             }
             Ok(())
         }
@@ -71,13 +75,13 @@ pub(super) async fn run(command: GrantCommand, client: &Client, console: &mut Co
                 Some(lasts) => format!("suspended for {lasts}: "),
                 None => "removed: ".to_owned(),
             };
-            told(&client.call(&RemoveGrant { id, try_for: lasts }).await?, &before, console)
+            print_grant(&client.call(&RemoveGrant { id, try_for: lasts }).await?, &before, console)
         }
     }
 }
 
 /// Warns that a grant to local users replaces their default permissions.
-fn tell_of_default(grant: &Grant, console: &mut Console) {
+fn warn_about_default(grant: &Grant, console: &mut Console) {
     let whom = grant.to.split('@').next().unwrap_or_default();
     let role = match whom {
         "local:group" => "Administrator",
@@ -87,7 +91,7 @@ fn tell_of_default(grant: &Grant, console: &mut Console) {
     // A grant that expires or does not propagate also gives less than the default.
     let is_as_much = grant.role == role && grant.until.is_none() && grant.propagate;
     if grant.path == "/" && !grant.forbid && !is_as_much {
-        console.say(format_args!(
+        console.info(format_args!(
             "the default permissions of {whom} no longer apply; to keep them:\n  peerage grant add \
              --to {} --role {role} --path /",
             grant.to
@@ -95,7 +99,7 @@ fn tell_of_default(grant: &Grant, console: &mut Console) {
     }
 }
 
-async fn list(client: &Client, console: &mut Console) -> Outcome {
+async fn list(client: &Client, console: &mut Console) -> CliResult {
     let grants = client.call(&ListGrants {}).await?;
     if console.wants_json() {
         return console.json(&grants);
@@ -103,7 +107,7 @@ async fn list(client: &Client, console: &mut Console) -> Outcome {
     let mut table = Table::new(&["ID", "TO", "ROLE", "PATH", "EXPIRES", "BY", "REASON"]);
     for grant in &grants {
         table.row([
-            id(grant),
+            short_id(grant),
             &grant.to,
             &role(grant),
             &path(grant),
@@ -116,7 +120,7 @@ async fn list(client: &Client, console: &mut Console) -> Outcome {
 }
 
 /// Returns the short id that `peerage grant remove` accepts.
-fn id(grant: &Grant) -> &str {
+fn short_id(grant: &Grant) -> &str {
     if grant.id.contains(':') { &grant.id } else { grant.id.get(..8).unwrap_or(&grant.id) }
 }
 
@@ -133,14 +137,14 @@ fn path(grant: &Grant) -> String {
     format!("{}{}", grant.path, if grant.propagate { "" } else { " (only)" })
 }
 
-fn told(grant: &Grant, before: &str, console: &mut Console) -> Outcome {
+fn print_grant(grant: &Grant, before: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(grant);
     }
     let until = grant.until.as_ref().map_or_else(String::new, |until| format!(" until {until}"));
-    console.say(format_args!(
+    console.info(format_args!(
         "{before}{}: {} {} on {}{until}",
-        id(grant),
+        short_id(grant),
         grant.to,
         role(grant),
         path(grant)

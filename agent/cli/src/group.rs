@@ -8,7 +8,7 @@ use peerage_api::access::{
 use peerage_api::{ApiError, ErrorCode};
 
 use super::table::Table;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Manage groups of users.
 #[derive(Debug, Subcommand)]
@@ -50,11 +50,15 @@ pub enum GroupCommand {
     },
 }
 
-pub(super) async fn run(command: GroupCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn run(
+    command: GroupCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
         GroupCommand::Add { name, group, comment } => {
             let group = client.call(&AddGroup { name, comment, groups: group }).await?;
-            done(&group, "is added", console)
+            print_group_result(&group, "is added", console)
         }
         GroupCommand::List => list(client, console).await,
         GroupCommand::Set { group, name, comment, join, quit } => {
@@ -63,29 +67,29 @@ pub(super) async fn run(command: GroupCommand, client: &Client, console: &mut Co
                 return nothing_to_change("group");
             }
             let group = client.call(&request).await?;
-            done(&group, "is changed", console)
+            print_group_result(&group, "is changed", console)
         }
         GroupCommand::Remove { name } => {
             let gone = client.call(&RemoveGroup { group: name }).await?;
-            removed(&gone, "group", console)
+            print_removed(&gone, "group", console)
         }
     }
 }
 
 /// Returns the error for a `set` command without any change.
-pub(super) fn nothing_to_change(what: &str) -> Outcome {
+pub(super) fn nothing_to_change(what: &str) -> CliResult {
     let message = "no change was specified";
     let hint = format!("`peerage {what} set --help` shows what can be changed");
     Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into())
 }
 
-async fn list(client: &Client, console: &mut Console) -> Outcome {
+async fn list(client: &Client, console: &mut Console) -> CliResult {
     let groups = client.call(&ListGroups {}).await?;
     if console.wants_json() {
         return console.json(&groups);
     }
     if groups.is_empty() {
-        console.say("no groups: `peerage group add NAME` adds one");
+        console.info("no groups: `peerage group add NAME` adds one");
         return Ok(());
     }
     let mut table = Table::new(&["NAME", "IN", "USERS", "COMMENT"]);
@@ -100,16 +104,16 @@ async fn list(client: &Client, console: &mut Console) -> Outcome {
     console.table(&table)
 }
 
-fn done(group: &Group, what: &str, console: &mut Console) -> Outcome {
+fn print_group_result(group: &Group, what: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(group);
     }
-    console.say(format_args!("the group {} {what}", group.name));
+    console.info(format_args!("the group {} {what}", group.name));
     Ok(())
 }
 
 /// Prints what was removed, and how many grants and tokens were removed with it.
-pub(super) fn removed(gone: &Gone, what: &str, console: &mut Console) -> Outcome {
+pub(super) fn print_removed(gone: &Gone, what: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(gone);
     }
@@ -118,7 +122,7 @@ pub(super) fn removed(gone: &Gone, what: &str, console: &mut Console) -> Outcome
         1 => ", with a grant or a token".to_owned(),
         ended => format!(", with {ended} grants and tokens"),
     };
-    console.say(format_args!("the {what} {} is removed{with_it}", gone.name));
+    console.info(format_args!("the {what} {} is removed{with_it}", gone.name));
     Ok(())
 }
 
@@ -162,11 +166,11 @@ pub(super) async fn run_role(
     command: RoleCommand,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     match command {
         RoleCommand::Add { name, rights, comment } => {
             let role = client.call(&AddRole { name, comment, rights }).await?;
-            role_done(&role, "is added", console)
+            print_role_result(&role, "is added", console)
         }
         RoleCommand::List => {
             let roles = client.call(&ListRoles {}).await?;
@@ -187,19 +191,19 @@ pub(super) async fn run_role(
                 return nothing_to_change("role");
             }
             let role = client.call(&request).await?;
-            role_done(&role, "is changed", console)
+            print_role_result(&role, "is changed", console)
         }
         RoleCommand::Remove { name } => {
             let gone = client.call(&RemoveRole { role: name }).await?;
-            removed(&gone, "role", console)
+            print_removed(&gone, "role", console)
         }
     }
 }
 
-fn role_done(role: &Role, what: &str, console: &mut Console) -> Outcome {
+fn print_role_result(role: &Role, what: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(role);
     }
-    console.say(format_args!("the role {} {what}: {}", role.name, role.rights.join(" ")));
+    console.info(format_args!("the role {} {what}: {}", role.name, role.rights.join(" ")));
     Ok(())
 }

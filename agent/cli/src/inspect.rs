@@ -5,8 +5,8 @@ use peerage_api::invites::{Inspect, Inspection};
 
 use super::table::Table;
 use super::text::short;
-use super::token::token_of;
-use super::{Client, Console, Outcome};
+use super::token::read_token;
+use super::{CliResult, Client, Console};
 
 /// Show the contents of Join Information without using it.
 #[derive(Debug, Args)]
@@ -15,8 +15,12 @@ pub struct InspectArgs {
     token: Option<String>,
 }
 
-pub(super) async fn inspect(args: InspectArgs, client: &Client, console: &mut Console) -> Outcome {
-    let token = token_of(args.token.as_deref(), None, console)?;
+pub(super) async fn inspect(
+    args: InspectArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let token = read_token(args.token.as_deref(), None, console)?;
     let inspection = client.call(&Inspect { token }).await?;
     if console.wants_json() {
         return console.json(&inspection);
@@ -36,8 +40,7 @@ pub(super) fn table(inspection: &Inspection) -> Table {
     }
     table.row(["Expires", &inspection.expires]);
     let uses = inspection.uses.map_or("any number".to_owned(), |uses| uses.to_string());
-    let strict =
-        if inspection.strict { ", and only while the issuing node is online" } else { "" };
+    let strict = if inspection.strict { ", and only while the issuing node is online" } else { "" };
     table.row(["Admits", &format!("{uses}{strict}")]);
     table.row(["Names", inspection.node_name.as_deref().unwrap_or("any")]);
     table.row(["Secret", if inspection.secret { "inside" } else { "a separate password" }]);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::table::Table;
 use super::text::or_unknown;
-use super::{Client, Console, Outcome, members};
+use super::{CliResult, Client, Console, members};
 
 /// Print the hosts of the cluster with their addresses, for other tools.
 #[derive(Debug, Args)]
@@ -25,13 +25,13 @@ pub(super) async fn inventory(
     args: InventoryArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
-    let target = members::target(&args.target)?;
-    let members = console.attend("querying the agent", client.call(&ListMembers {})).await?;
+) -> CliResult {
+    let target = members::parse_target(&args.target)?;
+    let members = console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
     let belongs =
         |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
     let members: Vec<&Member> =
-        members.iter().filter(belongs).filter(|it| target.picks(*it)).collect();
+        members.iter().filter(belongs).filter(|it| target.matches(*it)).collect();
     if args.ansible {
         return console.json(&for_ansible(&members));
     }
@@ -55,7 +55,7 @@ fn for_ansible(members: &[&Member]) -> Value {
     let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     let mut variables = BTreeMap::new();
     for member in members {
-        let state = member.state.word();
+        let state = member.state.as_str();
         groups.entry(format!("peerage_{state}")).or_default().push(&member.name);
         for tag in &member.tags {
             // Ansible group names may contain only letters, digits and underscores.

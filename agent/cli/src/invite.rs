@@ -4,10 +4,10 @@ use clap::{Args, Subcommand};
 use peerage_api::invites::{CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite, Uses};
 use peerage_api::{ApiError, ErrorCode, Span};
 
-use super::qr::Picture;
+use super::qr::TerminalQr;
 use super::table::Table;
 use super::text::{or_unknown, short};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Print Join Information for another node.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ enum InviteCommand {
     },
 }
 
-pub(super) async fn invite(args: InviteArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn invite(args: InviteArgs, client: &Client, console: &mut Console) -> CliResult {
     let request = CreateInvite {
         ttl: args.ttl,
         uses: args.uses,
@@ -70,34 +70,35 @@ async fn create(
     qr: bool,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
-    let invite = console.attend("querying the agent", client.call(&request)).await?;
+) -> CliResult {
+    let invite = console.with_progress("querying the agent", client.call(&request)).await?;
     invite.warnings.iter().for_each(|warning| console.warn(warning));
-    let picture = qr.then(|| Picture::of(&invite.token));
+    let picture = qr.then(|| TerminalQr::of(&invite.token));
     if console.wants_json() {
         console.json(&invite)?;
-        picture.transpose()?.iter().for_each(|picture| console.show(picture));
+        picture.transpose()?.iter().for_each(|picture| console.show_picture(picture));
         return Ok(());
     }
     console.line(&invite.token)?;
     if let Some(picture) = picture {
-        console.say("");
-        console.show(&picture?);
+        console.info("");
+        console.show_picture(&picture?);
     }
-    console.say(format_args!("\non {}, until {}:\n", whom(&invite), invite.expires));
-    console.say(format_args!("  {}\n", invite.command));
+    console.info(format_args!("\non {}, until {}:\n", describe_invitees(&invite), invite.expires));
+    console.info(format_args!("  {}\n", invite.command));
     if !invite.command.contains(&invite.token) {
-        console
-            .say("and paste the string above when it asks: as an argument, all users would see it");
+        console.info(
+            "and paste the string above when it asks: as an argument, all users would see it",
+        );
     }
     if let Some(password) = &invite.password {
-        console.say(format_args!("it will ask for this password: {password}"));
+        console.info(format_args!("it will ask for this password: {password}"));
     }
     Ok(())
 }
 
 /// Describes the nodes that the invitation is for.
-fn whom(invite: &CreatedInvite) -> String {
+fn describe_invitees(invite: &CreatedInvite) -> String {
     match invite.uses {
         Some(1) => "the new node".to_owned(),
         Some(uses) => format!("each of {uses} new nodes"),
@@ -105,19 +106,19 @@ fn whom(invite: &CreatedInvite) -> String {
     }
 }
 
-async fn list(client: &Client, console: &mut Console) -> Outcome {
+async fn list(client: &Client, console: &mut Console) -> CliResult {
     let invites = client.call(&ListInvites {}).await?;
     if console.wants_json() {
         return console.json(&invites);
     }
     if invites.is_empty() {
-        console.say("no invitations");
+        console.info("no invitations");
         return Ok(());
     }
-    console.table(&listed(&invites))
+    console.table(&invites_table(&invites))
 }
 
-fn listed(invites: &[Invite]) -> Table {
+fn invites_table(invites: &[Invite]) -> Table {
     let mut table = Table::new(&["ID", "STATE", "USED", "NAMES", "EXPIRES", "ISSUER"]);
     for invite in invites {
         table.row([
@@ -139,12 +140,12 @@ fn used(invite: &Invite) -> String {
     }
 }
 
-async fn revoke(id: String, client: &Client, console: &mut Console) -> Outcome {
+async fn revoke(id: String, client: &Client, console: &mut Console) -> CliResult {
     let invite = client.call(&RevokeInvite { id }).await?;
     if console.wants_json() {
         return console.json(&invite);
     }
-    console.say(format_args!("invitation {} is {}", short(&invite.id), invite.state));
+    console.info(format_args!("invitation {} is {}", short(&invite.id), invite.state));
     Ok(())
 }
 
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_invitations_lines_up_and_the_unknown_is_a_dash() {
+    fn invite_table_is_aligned_with_dashes_for_unknowns() {
         let invites: Vec<Invite> = serde_json::from_value(json!([
             {"id": "abcdef0123456789", "issuer": "pve-1", "created": null,
              "expires": "2026-01-02T03:04:05Z", "uses": 3, "used": 1, "node_name": null,
@@ -169,6 +170,6 @@ ID        STATE    USED    NAMES  EXPIRES               ISSUER
 abcdef01  open     1 of 3  any    2026-01-02T03:04:05Z  pve-1
 01234567  unknown  7       pve-*  -
 ";
-        assert_eq!(listed(&invites).to_string(), expected);
+        assert_eq!(invites_table(&invites).to_string(), expected);
     }
 }

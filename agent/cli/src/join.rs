@@ -10,8 +10,8 @@ use peerage_api::{ApiError, ErrorCode, text};
 use super::inspect::table;
 use super::table::Table;
 use super::text::count;
-use super::token::token_of;
-use super::{Client, Console, Outcome, Stop};
+use super::token::read_token;
+use super::{CliError, CliResult, Client, Console};
 
 /// Join a cluster with its Join Information.
 #[derive(Debug, Args)]
@@ -38,14 +38,14 @@ pub struct JoinArgs {
     yes: bool,
 }
 
-pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console) -> Outcome {
-    let token = token_of(args.token.as_deref(), args.file.as_deref(), console)?;
+pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console) -> CliResult {
+    let token = read_token(args.token.as_deref(), args.file.as_deref(), console)?;
     let inspection = client.call(&Inspect { token: token.clone() }).await?;
     // Do not prompt for unusable Join Information: the agent rejects it with a full explanation.
     if inspection.valid
         && !args.yes
         && !args.check
-        && console.can_ask()
+        && console.can_prompt()
         && !console.confirm(&table(&inspection), "Join?")?
     {
         return Err(ApiError::new(ErrorCode::Refused, "not joined: you said no").into());
@@ -53,32 +53,36 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
     // An existing member only reconnects, which needs no secret.
     let password = match inspection.secret || inspection.already {
         true => None,
-        false => Some(password(console)?),
+        false => Some(read_password(console)?),
     };
     let doing = format!("contacting {}", seeds(&inspection));
     if args.check {
         let (name, replace, addresses) = (args.name, args.replace, Vec::new());
         let request = CheckJoin { token, name, password, replace, addresses };
-        let checked = console.attend(&doing, client.call(&request)).await?;
-        return told(&checked, console);
+        let checked = console.with_progress(&doing, client.call(&request)).await?;
+        return print_checks(&checked, console);
     }
     let request = Join { token, name: args.name, password, replace: args.replace };
-    let joined = console.attend(&doing, client.call(&request)).await?;
+    let joined = console.with_progress(&doing, client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&joined);
     }
     let (datacenter, node, seed) = (&joined.datacenter.name, &joined.node.name, &joined.seed);
     if joined.already {
-        console.say(format_args!("{node} is already a member of {datacenter}, and reconnected to {seed}"));
+        console.info(format_args!(
+            "{node} is already a member of {datacenter}, and reconnected to {seed}"
+        ));
         return Ok(());
     }
     let members = count(joined.members.into(), "node");
-    console.say(format_args!("{node} joined {datacenter} through {seed}; the cluster now has {members}"));
+    console.info(format_args!(
+        "{node} joined {datacenter} through {seed}; the cluster now has {members}"
+    ));
     Ok(())
 }
 
 /// Prints the checks, and fails if one of them failed.
-fn told(checked: &JoinChecks, console: &mut Console) -> Outcome {
+fn print_checks(checked: &JoinChecks, console: &mut Console) -> CliResult {
     if console.wants_json() {
         console.json(checked)?;
     } else {
@@ -94,7 +98,7 @@ fn told(checked: &JoinChecks, console: &mut Console) -> Outcome {
     let Some(failing) = failing else {
         if !console.wants_json() {
             let seed = checked.seed.as_deref().unwrap_or("a seed");
-            console.say(format_args!("{seed} would admit this node; nothing has changed"));
+            console.info(format_args!("{seed} would admit this node; nothing has changed"));
         }
         return Ok(());
     };
@@ -105,9 +109,9 @@ fn told(checked: &JoinChecks, console: &mut Console) -> Outcome {
 }
 
 /// Reads the password for a token that does not include its secret.
-fn password(console: &mut Console) -> Result<String, Stop> {
-    let mut password = console.secret("Password that `peerage invite` printed")?;
-    while !console.can_ask() && password.as_deref().is_some_and(text::says_nothing) {
+fn read_password(console: &mut Console) -> Result<String, CliError> {
+    let mut password = console.prompt_secret("Password that `peerage invite` printed")?;
+    while !console.can_prompt() && password.as_deref().is_some_and(text::is_blank_or_comment) {
         password = console.read_line()?;
     }
     let password = password.map(|password| password.trim().to_owned());

@@ -6,7 +6,7 @@ use peerage_api::{ApiError, ErrorCode, Named};
 
 use super::table::Table;
 use super::text::short;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Leave the cluster.
 #[derive(Debug, Args)]
@@ -19,8 +19,8 @@ pub struct LeaveArgs {
     yes: bool,
 }
 
-pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Console) -> Outcome {
-    let status = match console.can_ask() && !args.force {
+pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Console) -> CliResult {
+    let status = match console.can_prompt() && !args.force {
         true => Some(client.call(&GetStatus {}).await?),
         false => None,
     };
@@ -30,36 +30,36 @@ pub(super) async fn leave(args: LeaveArgs, client: &Client, console: &mut Consol
         about.row(["Cluster", &format!("{name} ({})", short(id))]);
         about.row(["Node", &format!("{} ({})", status.node.name, short(&status.node.id))]);
         if !console.confirm(&about, "Leave?")? {
-            return Err(said_no());
+            return Err(declined_error());
         }
     }
-    let left = console.attend("leaving", client.call(&Leave { force: args.force })).await;
+    let left = console.with_progress("leaving", client.call(&Leave { force: args.force })).await;
     let departure = match (left, datacenter) {
         (Err(error), Some(Named { name, .. })) if error.code == ErrorCode::NeedsForce => {
             if !console.confirm_by_name(&error, name)? {
-                return Err(said_no());
+                return Err(declined_error());
             }
-            console.attend("leaving", client.call(&Leave { force: true })).await?
+            console.with_progress("leaving", client.call(&Leave { force: true })).await?
         }
         (left, _) => left?,
     };
     if console.wants_json() {
         return console.json(&departure);
     }
-    console.say(format_args!("left {}; this node is standalone now", departure.datacenter.name));
+    console.info(format_args!("left {}; this node is standalone now", departure.datacenter.name));
     if !departure.told.is_empty() {
-        console.say(format_args!("notified: {}", departure.told.join(", ")));
+        console.info(format_args!("notified: {}", departure.told.join(", ")));
     }
     if let Some(notice) = &departure.notice {
-        console.say(&notice.message);
+        console.info(&notice.message);
         if let Some(hint) = &notice.hint {
-            console.say(format_args!("  {hint}"));
+            console.info(format_args!("  {hint}"));
         }
     }
-    console.say(format_args!("its old data is archived in {}", departure.backup));
+    console.info(format_args!("its old data is archived in {}", departure.backup));
     Ok(())
 }
 
-fn said_no() -> super::Stop {
+fn declined_error() -> super::CliError {
     ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into()
 }

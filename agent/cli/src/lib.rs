@@ -5,13 +5,13 @@
 //! JSON object on stderr. [`Exit`] lists the exit codes.
 
 mod agent;
-mod answerer;
 mod api_token;
 mod backup;
 mod certs;
 mod client;
 mod completion;
 pub mod config;
+mod connect_error;
 mod console;
 mod create;
 mod demo;
@@ -21,19 +21,19 @@ mod grant;
 mod group;
 mod guests;
 mod guide;
-mod hands;
+mod helper;
 mod inspect;
 mod inventory;
 mod invite;
 mod join;
-mod kept;
 mod leave;
 mod links;
-mod meet;
 mod members;
+mod offline;
+mod peer_process;
 mod qr;
 mod reachability;
-mod reaching;
+mod reconnect;
 mod reset;
 mod restore;
 mod settings;
@@ -50,32 +50,33 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use agent::AgentLine;
+use agent::AgentCommandLine;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 pub use agent::AgentArgs;
 pub use client::Client;
-pub use completion::answer_shell;
+pub use completion::handle_shell_completion;
 pub use console::{Console, Terminal};
 pub use demo::DemoArgs;
 pub use guide::GuideArgs;
-pub use hands::HandsArgs;
-pub use kept::Backups;
+pub use helper::HelperArgs;
+pub use offline::Backups;
 pub use reset::reset_stopped;
-pub use restore::{RestoreArgs, confirm_return, show_return};
+pub use restore::{RestoreArgs, confirm_identity_restore, print_identity_restore};
 
 /// The three quick-start lines at the top of the help.
-const WAY_IN: &str = "  peerage create NAME     on one host: create a cluster
+const QUICK_START: &str = "  peerage create NAME     on one host: create a cluster
   peerage invite          there, or on any host that joined: print the Join Information
   peerage join            on each other host: join with the Join Information";
 
 /// Display order that places global options after a command's own.
-const LAST: usize = 1000;
+const GLOBAL_OPTION_ORDER: usize = 1000;
 
 const ABOUT: &str = "peerage joins Linux hosts into one cluster, without a master.";
 
-const AFTER_HELP: &str = "Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent cannot be reached;
+const AFTER_HELP: &str =
+    "Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent cannot be reached;
 6 done here, but --wait was not reached in time.
 To try it on this host alone: peerage demo";
 
@@ -85,20 +86,20 @@ To try it on this host alone: peerage demo";
     name = "peerage",
     version,
     about = ABOUT,
-    before_help = format!("{ABOUT}\n\n{WAY_IN}"),
+    before_help = format!("{ABOUT}\n\n{QUICK_START}"),
     help_template = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}",
     after_help = AFTER_HELP,
     disable_help_subcommand = true
 )]
 pub struct CommandLine {
     /// The agent's socket [default: PEERAGE_SOCKET, or from the configuration file]
-    #[arg(long, global = true, value_name = "FILE", display_order = LAST)]
+    #[arg(long, global = true, value_name = "FILE", display_order = GLOBAL_OPTION_ORDER)]
     pub socket: Option<PathBuf>,
     /// Run the command on this node, through the local agent: a name, an id or an id prefix
-    #[arg(long = "node", global = true, value_name = "NAME", display_order = LAST, add = completion::nodes())]
+    #[arg(long = "node", global = true, value_name = "NAME", display_order = GLOBAL_OPTION_ORDER, add = completion::nodes())]
     pub through: Option<String>,
     /// Print JSON, including errors
-    #[arg(long, global = true, display_order = LAST)]
+    #[arg(long, global = true, display_order = GLOBAL_OPTION_ORDER)]
     pub json: bool,
     /// The subcommand.
     #[command(subcommand)]
@@ -120,7 +121,7 @@ pub enum Command {
     Join(join::JoinArgs),
     /// Reconnect to members that this node can no longer find, using Join Information from one of
     /// them
-    Meet(meet::MeetArgs),
+    Meet(reconnect::ReconnectArgs),
     /// Show the status of this node
     Status,
     /// List the members of the cluster
@@ -198,7 +199,7 @@ pub enum Command {
     /// Read the guide
     Guide(GuideArgs),
     /// Run the privileged helper, which performs root-only operations for the agent
-    Hands(HandsArgs),
+    Hands(HelperArgs),
     /// Run a demo cluster of real agents on this host
     Demo(DemoArgs),
     /// Show the agent's configuration
@@ -225,7 +226,7 @@ impl CommandLine {
         version: &'static str,
     ) -> Result<Self, Exit> {
         let arguments: Vec<OsString> = arguments.into_iter().collect();
-        if let Some(AgentLine { socket, args }) = AgentLine::read(&arguments) {
+        if let Some(AgentCommandLine { socket, args }) = AgentCommandLine::read(&arguments) {
             let command = Some(Command::Agent(args));
             return Ok(Self { socket, through: None, json: false, command });
         }
@@ -245,7 +246,7 @@ impl CommandLine {
                 let text = text.trim_start_matches("error: ").trim();
                 let (message, hint) = text.split_once("\n\n").unwrap_or((text, "peerage --help"));
                 let error = ApiError::new(ErrorCode::BadRequest, message).hint(hint);
-                return Console::of_this_process(true).end(Err(Stop::Failed(error)));
+                return Console::of_this_process(true).finish(Err(CliError::Failed(error)));
             }
             let _ = error.print();
             Exit::Usage
@@ -265,13 +266,13 @@ pub async fn run(
     backups: Backups,
     console: &mut Console,
 ) -> Exit {
-    let client = Client::new(socket).through(node).reading(backups);
+    let client = Client::new(socket).through(node).with_backups(backups);
     let outcome = match command {
         Command::Create(args) => create::create(args, &client, console).await,
         Command::Invite(args) => invite::invite(args, &client, console).await,
         Command::Inspect(args) => inspect::inspect(args, &client, console).await,
         Command::Join(args) => join::join(args, &client, console).await,
-        Command::Meet(args) => meet::meet(args, &client, console).await,
+        Command::Meet(args) => reconnect::reconnect(args, &client, console).await,
         Command::Status => status::status(&client, console).await,
         Command::Members(args) => members::members(args, &client, console).await,
         Command::Tree(args) => guests::tree::tree(args, &client, console).await,
@@ -307,18 +308,19 @@ pub async fn run(
             Err(ApiError::new(ErrorCode::Internal, "this command does not use an agent").into())
         }
     };
-    console.end(outcome)
+    console.finish(outcome)
 }
 
 /// Prints the quick-start text.
-pub fn show_way_in(console: &mut Console) -> Exit {
-    let shown = console.line(&format!("{ABOUT}\n\n{WAY_IN}\n\nSee peerage --help for all commands."));
-    console.end(shown)
+pub fn print_quick_start(console: &mut Console) -> Exit {
+    let shown =
+        console.line(&format!("{ABOUT}\n\n{QUICK_START}\n\nSee peerage --help for all commands."));
+    console.finish(shown)
 }
 
 /// Why a command stopped early.
 #[derive(Debug)]
-pub enum Stop {
+pub enum CliError {
     /// The command failed with an error to report to the user.
     Failed(ApiError),
     /// The output pipe was closed (`| head`).
@@ -326,15 +328,15 @@ pub enum Stop {
 }
 
 /// The result of a command.
-type Outcome = Result<(), Stop>;
+type CliResult = Result<(), CliError>;
 
-impl From<ApiError> for Stop {
+impl From<ApiError> for CliError {
     fn from(error: ApiError) -> Self {
         Self::Failed(error)
     }
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self::PipeClosed;

@@ -3,13 +3,14 @@
 use clap::{Args, Subcommand};
 use peerage_api::Span;
 use peerage_api::links::{
-    ConfirmLinks, GetLinks, GetNodeLinks, LinkWish, Links, OwnLink, PeerLinks, ResetLinks, SetLinks,
+    ConfirmLinks, GetLinks, GetNodeLinks, Links, OwnLink, PeerLinks, RequestedLink, ResetLinks,
+    SetLinks,
 };
 use peerage_api::members::MemberState;
 
 use super::table::Table;
 use super::text::{UNKNOWN, or_unknown};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Show or set the addresses of this node and the others.
 #[derive(Debug, Args)]
@@ -29,7 +30,7 @@ enum LinksCommand {
         /// the default port is the agent's. Priority 1 is the highest and the default, 255 the
         /// lowest; links of equal priority are tried in order
         #[arg(required = true, value_name = "ADDRESS[:PORT][@PRIORITY]")]
-        links: Vec<LinkWish>,
+        links: Vec<RequestedLink>,
         /// Revert to the previous links after this time, such as 60s, unless you run
         /// `peerage links confirm`
         #[arg(long = "for", value_name = "SPAN")]
@@ -41,50 +42,50 @@ enum LinksCommand {
     Auto,
 }
 
-pub(super) async fn links(args: LinksArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn links(args: LinksArgs, client: &Client, console: &mut Console) -> CliResult {
     let waiting = "querying the agent";
     let links = match (args.command, args.node) {
-        (None, None) => console.attend(waiting, client.call(&GetLinks {})).await?,
+        (None, None) => console.with_progress(waiting, client.call(&GetLinks {})).await?,
         (None, Some(node)) => {
-            let links = console.attend(waiting, client.call(&GetNodeLinks { node })).await?;
+            let links = console.with_progress(waiting, client.call(&GetNodeLinks { node })).await?;
             return show_node(&links, console);
         }
         (Some(LinksCommand::Set { links, lasts }), _) => {
             let request = SetLinks { links, try_for: lasts };
-            console.attend("setting the links", client.call(&request)).await?
+            console.with_progress("setting the links", client.call(&request)).await?
         }
         (Some(LinksCommand::Confirm), _) => {
-            console.attend("confirming the links", client.call(&ConfirmLinks {})).await?
+            console.with_progress("confirming the links", client.call(&ConfirmLinks {})).await?
         }
         (Some(LinksCommand::Auto), _) => {
-            console.attend("setting the links", client.call(&ResetLinks {})).await?
+            console.with_progress("setting the links", client.call(&ResetLinks {})).await?
         }
     };
     show(&links, console)
 }
 
-fn show(links: &Links, console: &mut Console) -> Outcome {
+fn show(links: &Links, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(links);
     }
-    console.table(&own(links))?;
+    console.table(&own_links_table(links))?;
     if !links.peers.is_empty() {
         console.line("")?;
-        console.table(&peers(&links.peers))?;
+        console.table(&peers_table(&links.peers))?;
     }
     if let Some(until) = &links.tried_until {
         console
-            .say(format_args!("on trial until {until}, unless you run `peerage links confirm`"));
+            .info(format_args!("on trial until {until}, unless you run `peerage links confirm`"));
     }
     if let Some(overruled) = &links.overruled {
-        console.say(format_args!(
+        console.info(format_args!(
             "set at run time; this overrides {overruled} until `peerage links auto`"
         ));
     }
     Ok(())
 }
 
-fn own(links: &Links) -> Table {
+fn own_links_table(links: &Links) -> Table {
     let mut table = Table::new(&["LINK", "PRIORITY", "NAME", "INTERFACE", "IN", "SOURCE"]);
     let source = links.layer.as_deref().unwrap_or(&links.source);
     for OwnLink { address, priority, name, interface, peers_in, .. } in &links.links {
@@ -95,35 +96,35 @@ fn own(links: &Links) -> Table {
     table
 }
 
-fn peers(peers: &[PeerLinks]) -> Table {
+fn peers_table(peers: &[PeerLinks]) -> Table {
     let mut table = Table::new(&["PEER", "STATE", "LINK", "RTT", "PATH"]);
     for peer in peers {
         let link = or_unknown(peer.address.as_deref());
-        table.row([peer.name.as_str(), peer.state.word(), link, &rtt(peer), &peer.path]);
+        table.row([peer.name.as_str(), peer.state.as_str(), link, &rtt(peer), &peer.path]);
     }
     table
 }
 
-fn show_node(links: &PeerLinks, console: &mut Console) -> Outcome {
+fn show_node(links: &PeerLinks, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(links);
     }
-    console.table(&of_node(links))?;
+    console.table(&node_links_table(links))?;
     // A peer that connected from behind NAT or from another port is seen at none of its links. A
     // DNS name appears as its resolved address.
     let listed =
         |used: &&String| links.addresses.iter().chain(&links.seen_at).any(|at| at == *used);
     if let Some(address) = links.address.as_ref().filter(|used| !listed(used)) {
         if links.dialled == Some(true) {
-            console.say(format_args!("{} is reached at {address}", links.name));
+            console.info(format_args!("{} is reached at {address}", links.name));
             return Ok(());
         }
-        console.say(format_args!("{} is connected from {address}", links.name));
+        console.info(format_args!("{} is connected from {address}", links.name));
     }
     Ok(())
 }
 
-fn of_node(links: &PeerLinks) -> Table {
+fn node_links_table(links: &PeerLinks) -> Table {
     let mut table = Table::new(&["LINK", "RANK", "USE"]);
     let in_use = |address: &String| links.address.as_ref() == Some(address);
     for (index, address) in links.addresses.iter().enumerate() {
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_line_up_and_the_one_in_use_is_marked() {
+    fn link_tables_are_aligned_and_mark_the_link_in_use() {
         let links: Links = serde_json::from_value(json!({
             "source": "interfaces",
             "links": [{"address": "192.0.2.7:4747", "rank": 1, "priority": 1, "name": null,
@@ -167,18 +168,18 @@ mod tests {
 LINK            PRIORITY  NAME  INTERFACE  IN  SOURCE
 192.0.2.7:4747  1         -     eth0       1   interfaces
 ";
-        assert_eq!(own(&links).to_string(), expected);
+        assert_eq!(own_links_table(&links).to_string(), expected);
         let expected = "\
 PEER   STATE  LINK            RTT    PATH
 pve-2  alive  192.0.2.8:4747  0.2ms  direct
 ";
-        assert_eq!(peers(&links.peers).to_string(), expected);
+        assert_eq!(peers_table(&links.peers).to_string(), expected);
         let expected = "\
 LINK               RANK  USE
 10.0.0.8:4747      1     -
 192.0.2.8:4747     2     0.2ms
 203.0.113.8:31000  3     seen there when it joined
 ";
-        assert_eq!(of_node(&links.peers[0]).to_string(), expected);
+        assert_eq!(node_links_table(&links.peers[0]).to_string(), expected);
     }
 }

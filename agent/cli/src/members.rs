@@ -14,22 +14,22 @@ use peerage_api::{ApiError, ErrorCode};
 use tokio::time::{sleep, timeout};
 
 use super::completion::nodes;
-use super::follow::{again, may_pass};
+use super::follow::{is_transient, retry};
 use super::sse::Subscription;
 use super::table::Table;
 use super::text::{NOT_MEASURED, UNKNOWN, age, count, or_unknown, short};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Polling intervals of `--watch` without events. On a terminal, ages and latencies must stay
 /// fresh. Otherwise polling catches changes that cause no event, such as a member's clock offset.
-const REFRESH_SHOWN: Duration = Duration::from_secs(2);
-const REFRESH_UNSEEN: Duration = Duration::from_secs(10);
+const REFRESH_TERMINAL: Duration = Duration::from_secs(2);
+const REFRESH_PIPED: Duration = Duration::from_secs(10);
 
 /// Delay before the event stream is reopened after it ended or failed to open.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
 
 /// Debounce delay, so that a burst of events causes one refresh.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// Minimum length of an id prefix that identifies a member.
 const ID_MIN: usize = 4;
@@ -63,20 +63,25 @@ enum MembersCommand {
     },
 }
 
-pub(super) async fn members(args: MembersArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn members(
+    args: MembersArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match args.command {
         Some(MembersCommand::Accept { node }) => return accept(node, client, console).await,
         Some(MembersCommand::Confirm { node }) => {
             let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
-            let removed = console.attend("removing", client.call(&request)).await?;
-            return tell_removed(&removed, console);
+            let removed = console.with_progress("removing", client.call(&request)).await?;
+            return print_removed(&removed, console);
         }
         None => {}
     }
-    let target = target(&args.target)?;
-    let mut members = console.attend("querying the agent", client.call(&ListMembers {})).await?;
+    let target = parse_target(&args.target)?;
+    let mut members =
+        console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
     let is_standalone = members.is_empty();
-    members.retain(|member| target.picks(member));
+    members.retain(|member| target.matches(member));
     if args.watch {
         return watch(members, &target, client, console).await;
     }
@@ -84,7 +89,7 @@ pub(super) async fn members(args: MembersArgs, client: &Client, console: &mut Co
         return console.json(&members);
     }
     if is_standalone {
-        console.say("no members: this node is standalone");
+        console.info("no members: this node is standalone");
         return Ok(());
     }
     console.table(&table(&members))
@@ -92,7 +97,7 @@ pub(super) async fn members(args: MembersArgs, client: &Client, console: &mut Co
 
 /// Parses a member filter. Every term needs a key, so that a misspelt subcommand is not taken for a
 /// filter.
-pub(super) fn target(words: &[String]) -> Result<Target, ApiError> {
+pub(super) fn parse_target(words: &[String]) -> Result<Target, ApiError> {
     let text = words.join(" ");
     match Target::of_nodes(&text) {
         Ok(target) if words.is_empty() || target.is_explicit() => Ok(target),
@@ -102,14 +107,14 @@ pub(super) fn target(words: &[String]) -> Result<Target, ApiError> {
     .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))
 }
 
-async fn accept(node: String, client: &Client, console: &mut Console) -> Outcome {
+async fn accept(node: String, client: &Client, console: &mut Console) -> CliResult {
     let request = AcceptMember { node };
-    let accepted = console.attend("accepting", client.call(&request)).await?;
+    let accepted = console.with_progress("accepting", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&accepted);
     }
     let now = if accepted.was.is_some() { "accepted" } else { "accepted already" };
-    console.say(format_args!("{} is {now}", accepted.name));
+    console.info(format_args!("{} is {now}", accepted.name));
     Ok(())
 }
 
@@ -118,7 +123,7 @@ fn table(members: &[Member]) -> Table {
     for member in members {
         table.row([
             member.name.as_str(),
-            member.state.word(),
+            member.state.as_str(),
             &path(member),
             &member.seen_s.map_or(UNKNOWN.to_owned(), age),
             or_unknown(member.version.as_deref()),
@@ -131,7 +136,7 @@ fn table(members: &[Member]) -> Table {
 /// Returns the text of the message column, with the maintenance state first.
 fn message(member: &Member) -> String {
     let maintenance =
-        member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.word()));
+        member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.as_str()));
     maintenance.chain(member.message.clone()).collect::<Vec<_>>().join("; ")
 }
 
@@ -152,14 +157,14 @@ async fn watch(
     target: &Target,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     let mut shown = None;
     // On a terminal, redraw as the ages grow. For a program, print only changes.
-    let ages_too = console.shows_to_a_person() && !console.wants_json();
-    let refresh = if ages_too { REFRESH_SHOWN } else { REFRESH_UNSEEN };
-    let mut news = News::default();
+    let ages_too = console.stdout_is_terminal() && !console.wants_json();
+    let refresh = if ages_too { REFRESH_TERMINAL } else { REFRESH_PIPED };
+    let mut trigger = RefreshTrigger::default();
     loop {
-        let fresh = worth_telling(&members);
+        let fresh = watched_fields(&members);
         if ages_too || shown.as_ref() != Some(&fresh) {
             if console.wants_json() {
                 console.json_line(&members)?;
@@ -170,19 +175,19 @@ async fn watch(
             shown = Some(fresh);
         }
         // Whether an event arrived or the timeout expired, fetch the list again.
-        let _ = timeout(refresh, news.come(client)).await;
+        let _ = timeout(refresh, trigger.wait(client)).await;
         let ask = async || client.call(&ListMembers {}).await;
         members = match ask().await {
-            Err(error) if may_pass(&error) => again(ask, console).await?,
+            Err(error) if is_transient(&error) => retry(ask, console).await?,
             answer => answer?,
         };
-        members.retain(|member| target.picks(member));
+        members.retain(|member| target.matches(member));
     }
 }
 
 /// The agent's event stream, used as a trigger to refresh the member list.
 #[derive(Default)]
-struct News {
+struct RefreshTrigger {
     events: Option<Subscription<Event>>,
     /// The id of the last event, from which a new stream resumes.
     last: Option<String>,
@@ -190,15 +195,15 @@ struct News {
     ended: bool,
 }
 
-impl News {
+impl RefreshTrigger {
     /// Waits for a burst of events, or for the end of the stream when the agent stops. Cancel-safe.
-    async fn come(&mut self, client: &Client) {
+    async fn wait(&mut self, client: &Client) {
         while !self.open(client).await {
             sleep(REOPEN_AFTER).await;
         }
         if self.next().await {
             // Debounce: one refresh covers a whole burst, which may have a thousand events.
-            let _ = timeout(SETTLE, async { while self.next().await {} }).await;
+            let _ = timeout(DEBOUNCE, async { while self.next().await {} }).await;
         }
     }
 
@@ -229,7 +234,7 @@ impl News {
         match events.next().await {
             // A gap triggers a refresh like any event.
             Ok(Some(_)) => {
-                self.last = events.place().map(str::to_owned);
+                self.last = events.last_event_id().map(str::to_owned);
                 true
             }
             _ => {
@@ -241,7 +246,7 @@ impl News {
 }
 
 /// Returns the fields whose changes cause the list to be printed again.
-fn worth_telling(members: &[Member]) -> Vec<[String; 8]> {
+fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
         let Member { id, name, state, path, link, version, tags, .. } = member.clone();
         let [link, version] = [link, version].map(Option::unwrap_or_default);
@@ -264,23 +269,23 @@ pub struct RenameArgs {
     datacenter: Option<String>,
 }
 
-pub(super) async fn rename(args: RenameArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn rename(args: RenameArgs, client: &Client, console: &mut Console) -> CliResult {
     if let Some(name) = args.datacenter {
         let request = RenameDataCenter { name };
-        let renamed = console.attend("renaming", client.call(&request)).await?;
+        let renamed = console.with_progress("renaming", client.call(&request)).await?;
         if console.wants_json() {
             return console.json(&renamed);
         }
-        console.say(format_args!("{} is called {} now", renamed.was, renamed.datacenter.name));
+        console.info(format_args!("{} is called {} now", renamed.was, renamed.datacenter.name));
         return Ok(());
     }
     let (node, name) = (args.node.unwrap_or_default(), args.new.unwrap_or_default());
     let request = RenameMember { node, name };
-    let renamed = console.attend("renaming", client.call(&request)).await?;
+    let renamed = console.with_progress("renaming", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&renamed);
     }
-    console.say(format_args!("{} is called {} now", renamed.was, renamed.name));
+    console.info(format_args!("{} is called {} now", renamed.was, renamed.name));
     Ok(())
 }
 
@@ -298,18 +303,18 @@ pub struct RemoveArgs {
     yes: bool,
 }
 
-pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Console) -> Outcome {
-    if console.can_ask() && !args.yes && !args.force {
+pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Console) -> CliResult {
+    if console.can_prompt() && !args.yes && !args.force {
         confirm_removal(&args.node, client, console).await?;
     }
     let request = RemoveMember { node: args.node, force: args.force, confirm: false };
-    let removed = console.attend("removing", client.call(&request)).await?;
-    tell_removed(&removed, console)?;
+    let removed = console.with_progress("removing", client.call(&request)).await?;
+    print_removed(&removed, console)?;
     // The node is already removed, so ignore a failure to list the secrets.
     let exposed = client.call(&ListExposed {}).await.unwrap_or_default();
     let known = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
     if known > 0 {
-        console.say(format_args!(
+        console.info(format_args!(
             "{} knows {}: `peerage settings secrets` lists what to rotate",
             removed.name,
             count(known as u64, "secret")
@@ -318,20 +323,20 @@ pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Cons
     Ok(())
 }
 
-fn tell_removed(removed: &Removed, console: &mut Console) -> Outcome {
+fn print_removed(removed: &Removed, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(removed);
     }
-    console.say(format_args!("{} is {}", removed.name, removed.state));
+    console.info(format_args!("{} is {}", removed.name, removed.state));
     if !removed.told.is_empty() {
-        console.say(format_args!("notified: {}", removed.told.join(", ")));
+        console.info(format_args!("notified: {}", removed.told.join(", ")));
     }
     Ok(())
 }
 
 /// Asks for confirmation before removing an online member. An offline member is removed without
 /// asking, since that is what the command is for.
-async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> Outcome {
+async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> CliResult {
     let members = client.call(&ListMembers {}).await?;
     // Match case-insensitively, as the agent does.
     let start = node.to_ascii_lowercase();
@@ -344,7 +349,7 @@ async fn confirm_removal(node: &str, client: &Client, console: &mut Console) -> 
     let Some(member) = members.iter().filter(is_meant).find(lives) else { return Ok(()) };
     let mut about = Table::default();
     about.row(["Node", &format!("{} ({})", member.name, short(&member.id))]);
-    about.row(["State", member.state.word()]);
+    about.row(["State", member.state.as_str()]);
     let places: Vec<_> = member.addresses.iter().chain(&member.seen_at).cloned().collect();
     about.row(["Addresses", &places.join(" ")]);
     if console.confirm(&about, "The node is online. Remove it permanently?")? {
@@ -360,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_of_members_lines_up_and_the_unknown_is_a_dash() {
+    fn member_table_is_aligned_with_dashes_for_unknowns() {
         let members: Vec<Member> = serde_json::from_value(json!([
             {"name": "pve-1", "id": "00", "state": "alive", "self": true, "addresses": [],
              "version": "0.1.0", "path": "self", "seen_s": 0.0},

@@ -14,14 +14,14 @@ const MARGIN: usize = 4;
 
 /// Forces black on white, because not every scanner reads an inverted code.
 const BLACK_ON_WHITE: &str = "\x1b[30;107m";
-const COLOURS_OF_BEFORE: &str = "\x1b[0m";
+const RESET_COLOURS: &str = "\x1b[0m";
 
 /// A QR code that displays as coloured lines of text.
-pub(super) struct Picture {
+pub(super) struct TerminalQr {
     code: QrCode,
 }
 
-impl Picture {
+impl TerminalQr {
     /// Encodes a string.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Picture {
 }
 
 /// The output has no trailing line break.
-impl fmt::Display for Picture {
+impl fmt::Display for TerminalQr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for row in 0..self.rows() {
             let line_break = if row == 0 { "" } else { "\n" };
@@ -67,7 +67,7 @@ impl fmt::Display for Picture {
                     (false, false) => " ",
                 })?;
             }
-            f.write_str(COLOURS_OF_BEFORE)?;
+            f.write_str(RESET_COLOURS)?;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use peerage_api::members::MemberState;
 
 use super::table::Table;
 use super::text::UNKNOWN;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Show which nodes reach each other.
 #[derive(Debug, Args)]
@@ -28,9 +28,9 @@ pub(super) async fn reachability(
     args: ReachabilityArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     let request = ListReach { after: args.after, limit: Some(args.limit), measure: args.measure };
-    let rows = console.attend("querying the nodes", client.call(&request)).await?;
+    let rows = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&rows);
     }
@@ -49,7 +49,7 @@ fn matrix(rows: &[Reach]) -> Table {
     for row in rows {
         let cell = |id: &str| match row.to.iter().find(|to| to.id == id) {
             _ if row.id == id => "self".to_owned(),
-            Some(to) => way(to),
+            Some(to) => format_cell(to),
             None => UNKNOWN.to_owned(),
         };
         let cells = columns.iter().map(|(id, _)| cell(id));
@@ -58,7 +58,7 @@ fn matrix(rows: &[Reach]) -> Table {
     table
 }
 
-fn way(to: &Reached) -> String {
+fn format_cell(to: &Reached) -> String {
     match (&to.state, to.rtt_ms) {
         (MemberState::Down, _) => "no".to_owned(),
         (_, Some(rtt_ms)) if to.path == "direct" => format!("{rtt_ms:.1}ms"),
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_row_tells_how_its_node_reaches_the_others() {
+    fn matrix_shows_how_each_node_reaches_the_others() {
         let to = |id: &str, state: &str, path: &str, rtt_ms: Option<f64>| json!({"id": id, "state": state, "path": path, "rtt_ms": rtt_ms});
         let rows: Vec<Reach> = serde_json::from_value(json!([
             {"name": "pve-1", "id": "01", "to": [

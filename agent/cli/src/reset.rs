@@ -9,11 +9,11 @@ use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::table::Table;
 use super::text::short;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Timeout for the agent to restart with its new identity, and the polling interval.
 const START_MAX: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Give this host a new identity, after its disk was cloned or it was removed.
 #[derive(Debug, Args)]
@@ -29,23 +29,25 @@ pub struct ResetArgs {
     yes: bool,
 }
 
-pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Console) -> Outcome {
-    let status = client.call(&GetStatus {}).await.map_err(|error| match (error.code, &error.hint) {
-        (ErrorCode::Unreachable, Some(first)) => {
-            let hint = format!(
-                "{first}; for a stopped agent, use `peerage reset --identity --data-dir DIR`"
-            );
-            error.hint(hint)
-        }
-        _ => error,
-    })?;
+pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Console) -> CliResult {
+    let status =
+        client.call(&GetStatus {}).await.map_err(|error| match (error.code, &error.hint) {
+            (ErrorCode::Unreachable, Some(first)) => {
+                let hint = format!(
+                    "{first}; for a stopped agent, use `peerage reset --identity --data-dir DIR`"
+                );
+                error.hint(hint)
+            }
+            _ => error,
+        })?;
     let mut about = Table::default();
     about.row(["Node", &format!("{} ({})", status.node.name, short(&status.node.id))]);
     about.row(["State", &status.node.state]);
     confirm(&args, &about, console)?;
     let request = ResetIdentity { identity: args.identity };
-    let reset = console.attend("resetting the identity", client.call(&request)).await?;
-    let started = console.attend("restarting", started(client, &reset.node.id)).await;
+    let reset = console.with_progress("resetting the identity", client.call(&request)).await?;
+    let started =
+        console.with_progress("restarting", wait_for_restart(client, &reset.node.id)).await;
     show(&reset, console)?;
     if !started {
         let message = "the agent has its new identity, and does not answer yet";
@@ -69,27 +71,27 @@ pub fn reset_stopped(
     };
     let outcome = outcome().and_then(|()| Ok(act(folder)?));
     let outcome = outcome.and_then(|reset| show(&reset, console));
-    console.end(outcome)
+    console.finish(outcome)
 }
 
-fn confirm(args: &ResetArgs, about: &Table, console: &mut Console) -> Outcome {
-    if args.yes || !console.can_ask() || console.confirm(about, "Reset the identity?")? {
+fn confirm(args: &ResetArgs, about: &Table, console: &mut Console) -> CliResult {
+    if args.yes || !console.can_prompt() || console.confirm(about, "Reset the identity?")? {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Refused, "nothing was changed: you said no").into())
 }
 
-fn show(reset: &IdentityReset, console: &mut Console) -> Outcome {
+fn show(reset: &IdentityReset, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(reset);
     }
     let (was, is) = (reset.was.as_deref().map_or("unidentified", short), short(&reset.node.id));
-    console.say(format_args!("this host was {was} and is {is} now; it can join as a new node"));
+    console.info(format_args!("this host was {was} and is {is} now; it can join as a new node"));
     if let Some(backup) = &reset.backup {
-        console.say(format_args!("its old data is archived in {backup}"));
+        console.info(format_args!("its old data is archived in {backup}"));
     }
     if let Some(old_key) = &reset.old_key {
-        console.say(format_args!(
+        console.info(format_args!(
             "its old key is kept in {old_key}; delete it if another host has the same key"
         ));
     }
@@ -97,13 +99,13 @@ fn show(reset: &IdentityReset, console: &mut Console) -> Outcome {
 }
 
 /// Waits for the agent to restart with its new identity. Returns `false` on timeout.
-async fn started(client: &Client, id: &str) -> bool {
+async fn wait_for_restart(client: &Client, id: &str) -> bool {
     let coming = async {
         loop {
             if client.call(&GetStatus {}).await.is_ok_and(|status| status.node.id == id) {
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::time::timeout(START_MAX, coming).await.is_ok()

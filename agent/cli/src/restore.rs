@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use data_encoding::BASE64;
-use peerage_api::backup::{BackupContents, BroughtBack, PART_BYTES_MAX, Restore, SendBackup};
+use peerage_api::backup::{BackupContents, PART_BYTES_MAX, Restore, RestoredIdentity, SendBackup};
 use peerage_api::{ApiError, ErrorCode, Exit};
 
-use super::backup::shown;
+use super::backup::contents_table;
 use super::text::{count, short};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Create a new cluster from a backup, or restore the backed-up node on this host.
 #[derive(Debug, Args)]
@@ -35,43 +35,47 @@ pub struct RestoreArgs {
     pub yes: bool,
 }
 
-pub(super) async fn restore(args: RestoreArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn restore(
+    args: RestoreArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let contents = (client.backups()?.look)(&args.file)?;
     if args.dry_run {
-        return would(&args, &contents, console);
+        return print_dry_run(&args, &contents, console);
     }
-    if !args.yes && console.can_ask() {
+    if !args.yes && console.can_prompt() {
         let question = "Create a new cluster with these settings and users?";
-        if !console.confirm(&shown(&contents), question)? {
-            return Err(said_no().into());
+        if !console.confirm(&contents_table(&contents), question)? {
+            return Err(declined_error().into());
         }
     }
-    let sending = send(&args.file, args.name, client);
-    let restored = console.attend("restoring", sending).await?;
+    let sending = upload(&args.file, args.name, client);
+    let restored = console.with_progress("restoring", sending).await?;
     if console.wants_json() {
         return console.json(&restored);
     }
     let (datacenter, node) = (&restored.datacenter, &restored.node.name);
-    console.say(format_args!(
+    console.info(format_args!(
         "created the cluster {} ({}), with {node} as its first node and {}",
         datacenter.name,
         short(&datacenter.id),
-        taken(&restored.backup)
+        describe_restored(&restored.backup)
     ));
-    leaves(&restored.backup, console);
+    print_not_restored(&restored.backup, console);
     for left in &restored.left_out {
-        console.say(format_args!("left out: {left}"));
+        console.info(format_args!("left out: {left}"));
     }
-    console.say(format_args!(
+    console.info(format_args!(
         "to read the old history: peerage settings history PATH --in {}",
         restored.history
     ));
-    console.say("to add a node: run `peerage invite` here, and paste its output on the new node");
+    console.info("to add a node: run `peerage invite` here, and paste its output on the new node");
     Ok(())
 }
 
 /// Uploads the backup in parts. The last part triggers the restore.
-async fn send(
+async fn upload(
     file: &Path,
     name: Option<String>,
     client: &Client,
@@ -99,13 +103,18 @@ async fn send(
 }
 
 /// Prints what a restore would do.
-fn would(args: &RestoreArgs, contents: &BackupContents, console: &mut Console) -> Outcome {
+fn print_dry_run(
+    args: &RestoreArgs,
+    contents: &BackupContents,
+    console: &mut Console,
+) -> CliResult {
     match console.wants_json() {
         true => console.json(contents)?,
-        false => console.table(&shown(contents))?,
+        false => console.table(&contents_table(contents))?,
     }
     if let Some(damage) = &contents.damage {
-        let message = format!("a restore would refuse this backup, because it is damaged: {damage}");
+        let message =
+            format!("a restore would refuse this backup, because it is damaged: {damage}");
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint(
                 "take another backup; `peerage settings list --in` reads what is left of this one",
@@ -116,22 +125,22 @@ fn would(args: &RestoreArgs, contents: &BackupContents, console: &mut Console) -
         return Ok(());
     }
     if args.identity {
-        console.say(match contents.identity {
+        console.info(match contents.identity {
             true => format!("this host would become {} again, with its keys", contents.node),
             false => "it has no private keys, so it cannot restore its node's identity".to_owned(),
         });
         return Ok(());
     }
     let name = args.name.as_ref().unwrap_or(&contents.datacenter);
-    console.say(format_args!(
+    console.info(format_args!(
         "a restore would create a new cluster {name} on this host, with {}",
-        taken(contents)
+        describe_restored(contents)
     ));
-    leaves(contents, console);
+    print_not_restored(contents, console);
     Ok(())
 }
 
-fn taken(contents: &BackupContents) -> String {
+fn describe_restored(contents: &BackupContents) -> String {
     let long = |names: &[String]| names.len() as u64;
     [
         count(contents.documents, "document"),
@@ -144,14 +153,14 @@ fn taken(contents: &BackupContents) -> String {
 }
 
 /// Prints what a new cluster does not inherit from the backup.
-fn leaves(contents: &BackupContents, console: &mut Console) {
+fn print_not_restored(contents: &BackupContents, console: &mut Console) {
     let left = [
         ("members, which can join again", &contents.members),
         ("invitations", &contents.invitations),
         ("API tokens", &contents.tokens),
     ];
     for (what, names) in left.into_iter().filter(|(_, names)| !names.is_empty()) {
-        console.say(format_args!("not restored: {what}: {}", names.join(", ")));
+        console.info(format_args!("not restored: {what}: {}", names.join(", ")));
     }
 }
 
@@ -159,12 +168,12 @@ fn leaves(contents: &BackupContents, console: &mut Console) {
 ///
 /// # Errors
 /// The exit code, if the user declines or the prompt fails.
-pub fn confirm_return(
+pub fn confirm_identity_restore(
     args: &RestoreArgs,
     folder: &Path,
     console: &mut Console,
 ) -> Result<(), Exit> {
-    if args.yes || !console.can_ask() {
+    if args.yes || !console.can_prompt() {
         return Ok(());
     }
     let mut about = super::table::Table::default();
@@ -172,19 +181,22 @@ pub fn confirm_return(
     about.row(["Data directory", &folder.display().to_string()]);
     match console.confirm(&about, "Restore this host as the backup's node?") {
         Ok(true) => Ok(()),
-        Ok(false) => Err(console.end(Err(said_no().into()))),
-        Err(stop) => Err(console.end(Err(stop))),
+        Ok(false) => Err(console.finish(Err(declined_error().into()))),
+        Err(stop) => Err(console.finish(Err(stop))),
     }
 }
 
 /// Prints the result of restoring a host as the backup's node.
-pub fn show_return(outcome: Result<BroughtBack, ApiError>, console: &mut Console) -> Exit {
+pub fn print_identity_restore(
+    outcome: Result<RestoredIdentity, ApiError>,
+    console: &mut Console,
+) -> Exit {
     let shown = outcome.map_err(Into::into).and_then(|back| {
         if console.wants_json() {
             return console.json(&back);
         }
-        let BroughtBack { backup, was, kept } = &back;
-        console.say(format_args!(
+        let RestoredIdentity { backup, was, kept } = &back;
+        console.info(format_args!(
             "this host is {} ({}) of {} again",
             backup.node,
             short(&backup.node_id),
@@ -192,14 +204,14 @@ pub fn show_return(outcome: Result<BroughtBack, ApiError>, console: &mut Console
         ));
         if let Some(kept) = kept {
             let was = was.as_deref().map(|was| format!(", as {}", short(was))).unwrap_or_default();
-            console.say(format_args!("its previous data{was} is archived in {kept}"));
+            console.info(format_args!("its previous data{was} is archived in {kept}"));
         }
-        console.say("start its agent now; it will catch up from the other members");
+        console.info("start its agent now; it will catch up from the other members");
         Ok(())
     });
-    console.end(shown)
+    console.finish(shown)
 }
 
-fn said_no() -> ApiError {
+fn declined_error() -> ApiError {
     ApiError::new(ErrorCode::Refused, "nothing was changed: you said no")
 }

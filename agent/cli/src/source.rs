@@ -18,5 +18,5 @@ pub(super) fn read_text(path: &Path, bytes_max: u64) -> Result<String, ApiError>
     if bytes.len() as u64 > bytes_max {
         return Err(wrong(&format_args!("it has more than {bytes_max} bytes")));
     }
-    text::decoded(bytes).map_err(|error| wrong(&error))
+    text::decode_text(bytes).map_err(|error| wrong(&error))
 }

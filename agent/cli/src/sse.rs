@@ -5,32 +5,32 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use peerage_api::events::{HEARTBEAT, Told};
+use peerage_api::events::{HEARTBEAT, StreamEntry};
 use peerage_api::{ApiError, ErrorCode};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::answerer::{Answerer, not_understood};
+use super::peer_process::{AgentPeerProcess, invalid_response_error};
 
 /// Maximum size of an item, in bytes.
 const ITEM_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Idle timeout of a stream. The agent sends a heartbeat every few seconds.
-const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(3);
+const IDLE_TIMEOUT: Duration = HEARTBEAT.saturating_mul(3);
 
 /// An open stream of items.
 #[derive(Debug)]
 pub struct Subscription<T> {
     body: Incoming,
     /// The agent process that sends the stream.
-    agent: Answerer,
-    reader: Reader,
+    agent: AgentPeerProcess,
+    reader: SseParser,
     items: PhantomData<fn() -> T>,
 }
 
 impl<T: DeserializeOwned> Subscription<T> {
-    pub(super) fn new(body: Incoming, agent: Answerer) -> Self {
-        Self { body, agent, reader: Reader::default(), items: PhantomData }
+    pub(super) fn new(body: Incoming, agent: AgentPeerProcess) -> Self {
+        Self { body, agent, reader: SseParser::default(), items: PhantomData }
     }
 
     /// Returns the next item or gap, or `None` if the agent ended the stream.
@@ -38,13 +38,15 @@ impl<T: DeserializeOwned> Subscription<T> {
     /// # Errors
     /// [`ErrorCode::Unreachable`] if the stream broke or the agent hangs; another code if an item
     /// is invalid.
-    pub async fn next(&mut self) -> Result<Option<Told<T>>, ApiError> {
+    pub async fn next(&mut self) -> Result<Option<StreamEntry<T>>, ApiError> {
         loop {
-            if let Some(data) = self.reader.item()? {
-                return serde_json::from_str(&data).map(Some).map_err(|e| not_understood(&e));
+            if let Some(data) = self.reader.next_data()? {
+                return serde_json::from_str(&data)
+                    .map(Some)
+                    .map_err(|e| invalid_response_error(&e));
             }
-            let Ok(frame) = timeout(SILENCE_MAX, self.body.frame()).await else {
-                return Err(self.agent.hangs(SILENCE_MAX));
+            let Ok(frame) = timeout(IDLE_TIMEOUT, self.body.frame()).await else {
+                return Err(self.agent.timeout_error(IDLE_TIMEOUT));
             };
             match frame {
                 None => return Ok(None),
@@ -62,14 +64,14 @@ impl<T: DeserializeOwned> Subscription<T> {
     }
 
     /// Returns the id of the last event received, from which a new stream can resume.
-    pub fn place(&self) -> Option<&str> {
+    pub fn last_event_id(&self) -> Option<&str> {
         self.reader.id.as_deref()
     }
 }
 
 /// An incremental parser that yields the data of each event.
 #[derive(Debug, Default)]
-struct Reader {
+struct SseParser {
     bytes: Vec<u8>,
     /// Number of bytes already consumed as lines.
     read: usize,
@@ -83,9 +85,9 @@ struct Reader {
     id: Option<String>,
 }
 
-impl Reader {
+impl SseParser {
     /// Returns the data of the next event, if it is complete.
-    fn item(&mut self) -> Result<Option<String>, ApiError> {
+    fn next_data(&mut self) -> Result<Option<String>, ApiError> {
         while let Some(length) = self.line_bytes() {
             let line = String::from_utf8_lossy(&self.bytes[self.read..self.read + length]);
             let line = line.trim_end_matches('\r');
@@ -130,14 +132,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_read_however_they_are_cut() {
+    fn events_parse_at_any_chunk_size() {
         let text = ":\n\nid: 1\ndata: {\"a\":1}\n\nid: 2\r\ndata: x\r\ndata:y\r\n\r\nid: 3\n\nid: 4\ndata: rest";
         for size in 1..text.len() {
-            let mut reader = Reader::default();
+            let mut reader = SseParser::default();
             let mut items = Vec::new();
             for part in text.as_bytes().chunks(size) {
                 reader.bytes.extend_from_slice(part);
-                while let Some(item) = reader.item().unwrap() {
+                while let Some(item) = reader.next_data().unwrap() {
                     items.push(item);
                 }
             }
@@ -147,8 +149,9 @@ mod tests {
     }
 
     #[test]
-    fn an_item_without_an_end_is_not_kept_for_ever() {
-        let mut reader = Reader { bytes: vec![b'x'; ITEM_BYTES_MAX + 1], ..Reader::default() };
-        assert!(reader.item().is_err());
+    fn unterminated_item_is_rejected_at_the_size_limit() {
+        let mut reader =
+            SseParser { bytes: vec![b'x'; ITEM_BYTES_MAX + 1], ..SseParser::default() };
+        assert!(reader.next_data().is_err());
     }
 }

@@ -1,35 +1,35 @@
 //! `peerage status`.
 
-use peerage_api::HowLong;
+use peerage_api::HumanDuration;
 use peerage_api::node::{
     ClockStatus, GetStatus, MemberCounts, Notice, SettingsSummary, Status, Web,
 };
-use peerage_api::settings::Room;
+use peerage_api::settings::SettingsUsage;
 
 use super::table::Table;
 use super::text::{UNKNOWN, age, count, or_unknown, short, size};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
-pub(super) async fn status(client: &Client, console: &mut Console) -> Outcome {
-    let status = console.attend("querying the agent", client.call(&GetStatus {})).await?;
+pub(super) async fn status(client: &Client, console: &mut Console) -> CliResult {
+    let status = console.with_progress("querying the agent", client.call(&GetStatus {})).await?;
     if console.wants_json() {
         return console.json(&status);
     }
     console.table(&table(&status))?;
     for notice in &status.notices {
-        console.say(format_args!("{}{}", notice.message, repeated(notice)));
+        console.info(format_args!("{}{}", notice.message, repeat_suffix(notice)));
         if let Some(hint) = &notice.hint {
-            console.say(format_args!("  {hint}"));
+            console.info(format_args!("  {hint}"));
         }
     }
     if status.notices.is_empty() && status.datacenter.is_none() {
-        console.say("to begin: `peerage create NAME`, or `peerage join`");
+        console.info("to begin: `peerage create NAME`, or `peerage join`");
     }
     Ok(())
 }
 
 /// Formats how often a notice occurred, if more than once.
-fn repeated(notice: &Notice) -> String {
+fn repeat_suffix(notice: &Notice) -> String {
     match (&notice.since, notice.times) {
         (Some(since), 2..) => format!(" ({} times since {since})", notice.times),
         _ => String::new(),
@@ -59,7 +59,7 @@ fn table(status: &Status) -> Table {
     };
     table.row(["Addresses", &addresses]);
     if let Some(web) = &status.web {
-        table.row(["Web UI", &pages(web)]);
+        table.row(["Web UI", &web_ui(web)]);
     }
     if let Some(clock) = &status.clock {
         table.row(["Clock", &self::clock(clock)]);
@@ -68,7 +68,7 @@ fn table(status: &Status) -> Table {
 }
 
 /// Formats the port of the web UI and its certificate fingerprint.
-fn pages(web: &Web) -> String {
+fn web_ui(web: &Web) -> String {
     match (web.port, &web.message, &web.fingerprint) {
         (Some(port), None, Some(fingerprint)) => {
             format!("TCP port {port}, certificate {fingerprint} (peerage ui signs you in)")
@@ -82,7 +82,7 @@ fn clock(clock: &ClockStatus) -> String {
     let (off, peers) = (clock.ahead_ms, count(clock.peers.into(), "other node"));
     let way = if off < 0 { "behind" } else { "ahead of" };
     let writes = if clock.refusing { ", no writes" } else { "" };
-    format!("{} {way} {peers}{writes}", HowLong::ms(off.unsigned_abs()))
+    format!("{} {way} {peers}{writes}", HumanDuration::ms(off.unsigned_abs()))
 }
 
 /// Formats the member counts. The alive count is always shown, the others only if non-zero.
@@ -105,13 +105,13 @@ fn settings(settings: &SettingsSummary) -> String {
         n => format!(", {} (peerage settings conflicts)", count(n, "conflict")),
     };
     let digest = or_unknown(Some(short(&settings.digest)));
-    let Room { live_bytes, limit_bytes, history_bytes, .. } = settings.room;
-    let room = format!("{} of {}", size(live_bytes), size(limit_bytes));
+    let SettingsUsage { live_bytes, limit_bytes, history_bytes, .. } = settings.room;
+    let usage = format!("{} of {}", size(live_bytes), size(limit_bytes));
     let history = match history_bytes {
         0 => String::new(),
         bytes => format!("; {} of history", size(bytes)),
     };
-    format!("{documents}, {room}{history}, digest {digest}{conflicts}")
+    format!("{documents}, {usage}{history}, digest {digest}{conflicts}")
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_told_in_few_lines() {
+    fn status_table_is_compact() {
         let status: Status = serde_json::from_value(json!({
             "datacenter": {"name": "lab", "id": "abcdef0123456789"},
             "node": {"name": "pve-1", "id": "0123456789abcdef", "state": "member"},

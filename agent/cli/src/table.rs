@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_lines_end_clean() {
+    fn columns_are_aligned_without_trailing_spaces() {
         let mut table = Table::new(&["NAME", "STATE", "MESSAGE"]);
         table.row(["café-1", "alive", ""]);
         table.row(["b", "suspect", "no answer\nfor 2s"]);

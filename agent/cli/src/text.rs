@@ -77,18 +77,18 @@ pub(super) fn count(n: u64, noun: &str) -> String {
 pub(super) fn value(value: &Value) -> String {
     match value {
         secret if is_sealed(secret) => "(secret)".to_owned(),
-        Value::String(text) if reads_back(text) => printable(text),
+        Value::String(text) if round_trips(text) => printable(text),
         other => other.to_string(),
     }
 }
 
-fn reads_back(text: &str) -> bool {
-    let read = values::typed(text);
+fn round_trips(text: &str) -> bool {
+    let read = values::parse_cli_value(text);
     !text.is_empty() && !text.contains('\n') && read.is_ok_and(|read| read.as_str() == Some(text))
 }
 
 /// Formats a value for scripts: strings are never quoted.
-pub(super) fn bare(value: &Value) -> String {
+pub(super) fn unquoted(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -96,7 +96,7 @@ pub(super) fn bare(value: &Value) -> String {
 }
 
 /// Describes a change: `set a=1 b=2, unset c`, or `removed`.
-pub(super) fn change(set: &Fields, unset: &[String], removed: bool) -> String {
+pub(super) fn describe_change(set: &Fields, unset: &[String], removed: bool) -> String {
     if removed {
         return "removed".to_owned();
     }
@@ -118,14 +118,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_age_is_told_in_its_largest_unit() {
-        let told = [0.04, 9.94, 12.4, 119.0, 300.0, 10_800.0, 864_000.0, 1_795_721_663.0].map(age);
-        assert_eq!(told, ["0.0s", "9.9s", "12s", "119s", "5m", "3h", "10d", "57y"]);
+    fn age_uses_its_largest_unit() {
+        let formatted =
+            [0.04, 9.94, 12.4, 119.0, 300.0, 10_800.0, 864_000.0, 1_795_721_663.0].map(age);
+        assert_eq!(formatted, ["0.0s", "9.9s", "12s", "119s", "5m", "3h", "10d", "57y"]);
         assert_eq!(age(-1.0), "0.0s");
     }
 
     #[test]
-    fn a_shown_value_can_be_set_again() {
+    fn formatted_value_round_trips() {
         for shown in [
             json!("text"),
             json!("1"),
@@ -141,13 +142,13 @@ mod tests {
             json!("[::]:1"),
             json!("-0"),
         ] {
-            assert_eq!(values::typed(&value(&shown)).unwrap(), shown);
+            assert_eq!(values::parse_cli_value(&value(&shown)).unwrap(), shown);
         }
         assert_eq!(value(&json!("1.10")), "1.10", "it needs no quotes");
     }
 
     #[test]
-    fn what_comes_from_elsewhere_cannot_move_the_cursor() {
+    fn control_characters_are_escaped() {
         assert_eq!(printable("a\x1b[2Jb\r"), "a\\u{1b}[2Jb\\r");
         assert_eq!(printable("a\u{202e}b"), "a\\u{202e}b");
         assert_eq!(one_line("a\nb"), "a b");
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_shortened_between_characters() {
+    fn short_id_ends_on_a_char_boundary() {
         assert_eq!(short("0123456789"), "01234567");
         assert_eq!(short("ééééééééé"), "éééééééé");
         assert_eq!(short("ab"), "ab");

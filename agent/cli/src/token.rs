@@ -6,7 +6,7 @@ use peerage_api::invites::{Progress, progress};
 use peerage_api::{ApiError, ErrorCode, text};
 
 use super::source::read_text;
-use super::{Console, Stop};
+use super::{CliError, Console};
 
 /// Maximum size of a Join Information file, in bytes.
 const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -16,18 +16,18 @@ const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
 ///
 /// # Errors
 /// If none was given and there is no terminal to prompt on.
-pub(super) fn token_of(
+pub(super) fn read_token(
     argument: Option<&str>,
     file: Option<&Path>,
     console: &mut Console,
-) -> Result<String, Stop> {
+) -> Result<String, CliError> {
     let text = match (argument, file) {
         (_, Some(file)) => read_text(file, TOKEN_FILE_BYTES_MAX)?,
-        (Some("-"), None) => lines_of_token(console)?,
+        (Some("-"), None) => read_token_lines(console)?,
         (Some(token), None) => token.to_owned(),
-        (None, None) if console.can_ask() => {
-            console.say("Paste the Join Information that `peerage invite` printed:");
-            lines_of_token(console)?
+        (None, None) if console.can_prompt() => {
+            console.info("Paste the Join Information that `peerage invite` printed:");
+            read_token_lines(console)?
         }
         (None, None) => {
             let message = "no Join Information was given, and there is no terminal to ask for it";
@@ -35,7 +35,7 @@ pub(super) fn token_of(
             return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
         }
     };
-    let token = text::one_word(&text);
+    let token = text::join_wrapped_token(&text);
     if token.is_empty() {
         let message = "there is no Join Information";
         let hint = "run `peerage invite` on a member, and give what it prints";
@@ -46,12 +46,12 @@ pub(super) fn token_of(
 
 /// Reads lines from stdin until the Join Information is complete. Reads no further, so that a
 /// confirmation or password can follow.
-fn lines_of_token(console: &mut Console) -> Result<String, Stop> {
+fn read_token_lines(console: &mut Console) -> Result<String, CliError> {
     let mut text = String::new();
     while let Some(line) = console.read_line()? {
-        if text::says_nothing(&line) {
+        if text::is_blank_or_comment(&line) {
             // An empty line after a partial paste means that the user gives up.
-            if console.can_ask() && !text.is_empty() {
+            if console.can_prompt() && !text.is_empty() {
                 break;
             }
             continue;
@@ -60,8 +60,8 @@ fn lines_of_token(console: &mut Console) -> Result<String, Stop> {
         if progress(&text) != Progress::More {
             break;
         }
-        if console.can_ask() {
-            console.say("it is incomplete: paste the rest, or press Enter to cancel");
+        if console.can_prompt() {
+            console.info("it is incomplete: paste the rest, or press Enter to cancel");
         }
     }
     Ok(text)

@@ -2,25 +2,27 @@
 
 use peerage_api::access::MakeLink;
 
-use super::qr::Picture;
-use super::{Client, Console, Outcome};
+use super::qr::TerminalQr;
+use super::{CliResult, Client, Console};
 
-pub(super) async fn ui(client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn ui(client: &Client, console: &mut Console) -> CliResult {
     let link = client.call(&MakeLink {}).await?;
     if console.wants_json() {
         return console.json(&link);
     }
     console.line(&link.url)?;
-    if console.shows_to_a_person() {
-        console.say("");
-        console.show(&Picture::of(&link.url)?);
+    if console.stdout_is_terminal() {
+        console.info("");
+        console.show_picture(&TerminalQr::of(&link.url)?);
     }
-    console
-        .say(format_args!("\nopen it in a browser: it signs you in, once, until {}", link.expires));
+    console.info(format_args!(
+        "\nopen it in a browser: it signs you in, once, until {}",
+        link.expires
+    ));
     if !link.others.is_empty() {
-        console.say("the same link for the other addresses of this node:");
-        link.others.iter().for_each(|url| console.say(format_args!("  {url}")));
+        console.info("the same link for the other addresses of this node:");
+        link.others.iter().for_each(|url| console.info(format_args!("  {url}")));
     }
-    console.say("if the browser warns of the certificate, `peerage status` shows its fingerprint");
+    console.info("if the browser warns of the certificate, `peerage status` shows its fingerprint");
     Ok(())
 }

@@ -3,15 +3,15 @@
 use clap::{Args, Subcommand};
 use peerage_api::access::{
     AddUser, CanUser, ChangePassword, EndSession, ListSessions, ListUsers, PasswordChanged,
-    RemoveUser, SetCodes, SetUser, SignOut, User,
+    RemoveUser, SetTotp, SetUser, SignOut, User,
 };
 use peerage_api::{ApiError, ErrorCode, Span};
 
 use super::group::nothing_to_change;
-use super::qr::Picture;
+use super::qr::TerminalQr;
 use super::table::Table;
 use super::text::{or_unknown, short};
-use super::{Client, Console, Outcome, Stop};
+use super::{CliError, CliResult, Client, Console};
 
 /// Manage the cluster's users.
 #[derive(Debug, Subcommand)]
@@ -139,7 +139,7 @@ pub struct SessionsArgs {
     end: Option<String>,
 }
 
-pub(super) async fn run(command: UserCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn run(command: UserCommand, client: &Client, console: &mut Console) -> CliResult {
     match command {
         UserCommand::Add(args) => add(args, client, console).await,
         UserCommand::List => list(client, console).await,
@@ -152,11 +152,11 @@ pub(super) async fn run(command: UserCommand, client: &Client, console: &mut Con
             }
             set(request, "is changed", client, console).await
         }
-        UserCommand::Disable { name } => switch(name, false, client, console).await,
-        UserCommand::Enable { name } => switch(name, true, client, console).await,
+        UserCommand::Disable { name } => set_enabled(name, false, client, console).await,
+        UserCommand::Enable { name } => set_enabled(name, true, client, console).await,
         UserCommand::Remove { name } => {
             let gone = client.call(&RemoveUser { user: name }).await?;
-            super::group::removed(&gone, "user", console)
+            super::group::print_removed(&gone, "user", console)
         }
         UserCommand::Passwd { name, password_stdin, revoke_tokens } => {
             let password = new_password(password_stdin, console)?;
@@ -171,15 +171,15 @@ pub(super) async fn run(command: UserCommand, client: &Client, console: &mut Con
             if console.wants_json() {
                 return console.json(&signed_out);
             }
-            console.say(format_args!("{} is signed out everywhere", signed_out.name));
+            console.info(format_args!("{} is signed out everywhere", signed_out.name));
             Ok(())
         }
     }
 }
 
-async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
+async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let AddArgs { name, password_stdin, group, comment, mail, expires } = args;
-    let password = match password_stdin || console.can_ask() {
+    let password = match password_stdin || console.can_prompt() {
         true => {
             Some(new_password(password_stdin, console)?).filter(|password| !password.is_empty())
         }
@@ -191,32 +191,32 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
         true => "is added",
         false => "is added, and has no password yet (`peerage user passwd`)",
     };
-    done(&user, what, console)?;
+    print_user_result(&user, what, console)?;
     if !console.wants_json() {
         let name = &user.name;
-        console.say(format_args!(
+        console.info(format_args!(
             "  `peerage grant add --to user:{name} --role ROLE --path /` gives the user permissions"
         ));
     }
     Ok(())
 }
 
-fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Outcome {
+fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(changed);
     }
     let name = &changed.user.name;
-    console.say(format_args!("{name} has a new password, and is signed out everywhere"));
+    console.info(format_args!("{name} has a new password, and is signed out everywhere"));
     for token in &changed.revoked_tokens {
-        console.say(format_args!("the token {} is revoked", token.name));
+        console.info(format_args!("the token {} is revoked", token.name));
     }
     if !changed.tokens.is_empty() {
         console.warn("these tokens still work:");
         for token in &changed.tokens {
             let (scopes, created) = (token.scopes.join(" "), &token.created);
-            console.say(format_args!("  {} ({scopes}), created {created}", token.name));
+            console.info(format_args!("  {} ({scopes}), created {created}", token.name));
         }
-        console.say(
+        console.info(
             "  if the old password was stolen, repeat this with --revoke-tokens, or run \
              `peerage token revoke NAME`",
         );
@@ -225,19 +225,19 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Ou
 }
 
 /// Reads a new password from stdin, or prompts for it twice.
-fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, Stop> {
+fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, CliError> {
     if from_stdin {
         return Ok(console.read_line()?.unwrap_or_default());
     }
-    if !console.can_ask() {
+    if !console.can_prompt() {
         let message = "no password was given, and there is no terminal to ask for it";
         let hint = "--password-stdin reads it from stdin; an argument would show it to all users";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
     }
-    let first = console.secret("New password")?.unwrap_or_default();
+    let first = console.prompt_secret("New password")?.unwrap_or_default();
     let again = match first.is_empty() {
         true => String::new(),
-        false => console.secret("Repeat the password")?.unwrap_or_default(),
+        false => console.prompt_secret("Repeat the password")?.unwrap_or_default(),
     };
     if first != again {
         let message = "the two passwords differ, and nothing is changed";
@@ -248,9 +248,9 @@ fn new_password(from_stdin: bool, console: &mut Console) -> Result<String, Stop>
 
 /// Enrols TOTP: shows a new key, asks for a code generated from it, and prints the recovery codes.
 /// Without a terminal it prints only the key; the code is then passed with `--stdin`.
-async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome {
+async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> CliResult {
     let TotpArgs { name: user, off, stdin } = args;
-    let mut request = SetCodes { user, off, ..SetCodes::default() };
+    let mut request = SetTotp { user, off, ..SetTotp::default() };
     if stdin {
         request.key = Some(console.read_line()?.unwrap_or_default());
         request.code = console.read_line()?;
@@ -258,18 +258,18 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome
     let mut set = client.call(&request).await?;
     if let Some(url) = &set.url {
         let key = set.key.clone().unwrap_or_default();
-        if console.wants_json() || !console.can_ask() {
+        if console.wants_json() || !console.can_prompt() {
             return match console.wants_json() {
                 true => console.json(&set),
                 false => console.line(&key),
             };
         }
-        console.say("scan this with your authenticator app, or enter the key below it:");
-        console.show(&Picture::of(url)?);
-        console.say(&key);
+        console.info("scan this with your authenticator app, or enter the key below it:");
+        console.show_picture(&TerminalQr::of(url)?);
+        console.info(&key);
         request.key = Some(key);
         set = loop {
-            request.code = console.secret("Current TOTP code")?;
+            request.code = console.prompt_secret("Current TOTP code")?;
             match client.call(&request).await {
                 // The app already has this key, so a typo must not generate a new one.
                 Err(error) if error.code == ErrorCode::BadRequest && request.code.is_some() => {
@@ -283,10 +283,10 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome
         return console.json(&set);
     }
     if !set.in_force {
-        console.say(format_args!("{} now signs in with the password alone", set.name));
+        console.info(format_args!("{} now signs in with the password alone", set.name));
         return Ok(());
     }
-    console.say(format_args!(
+    console.info(format_args!(
         "{} needs a TOTP code to sign in from now on. Store these recovery codes separately from \
          the app; each can be used once:",
         set.name
@@ -294,13 +294,13 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> Outcome
     set.recovery.iter().try_for_each(|code| console.line(code))
 }
 
-async fn list(client: &Client, console: &mut Console) -> Outcome {
+async fn list(client: &Client, console: &mut Console) -> CliResult {
     let users = client.call(&ListUsers {}).await?;
     if console.wants_json() {
         return console.json(&users);
     }
     if users.is_empty() {
-        console.say("no users that you may see; `peerage user add NAME` adds one");
+        console.info("no users that you may see; `peerage user add NAME` adds one");
         return Ok(());
     }
     let mut table = Table::new(&["NAME", "STATE", "GROUPS", "EXPIRES", "COMMENT"]);
@@ -324,7 +324,7 @@ fn state(user: &User) -> &'static str {
     }
 }
 
-async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
+async fn show(name: &str, client: &Client, console: &mut Console) -> CliResult {
     let users = client.call(&ListUsers {}).await?;
     let is_it = |user: &&User| user.id.starts_with(name) && name.len() >= 8;
     let by_name = users.iter().find(|user| user.name.to_lowercase() == name.to_lowercase());
@@ -349,20 +349,20 @@ async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
     console.table(&table)
 }
 
-async fn switch(user: String, on: bool, client: &Client, console: &mut Console) -> Outcome {
+async fn set_enabled(user: String, on: bool, client: &Client, console: &mut Console) -> CliResult {
     let request = SetUser { user, enabled: Some(on), ..SetUser::default() };
     set(request, if on { "is enabled" } else { "is disabled" }, client, console).await
 }
 
-async fn set(request: SetUser, what: &str, client: &Client, console: &mut Console) -> Outcome {
-    done(&client.call(&request).await?, what, console)
+async fn set(request: SetUser, what: &str, client: &Client, console: &mut Console) -> CliResult {
+    print_user_result(&client.call(&request).await?, what, console)
 }
 
-fn done(user: &User, what: &str, console: &mut Console) -> Outcome {
+fn print_user_result(user: &User, what: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(user);
     }
-    console.say(format_args!("{} {what}", user.name));
+    console.info(format_args!("{} {what}", user.name));
     Ok(())
 }
 
@@ -372,26 +372,26 @@ async fn can(
     path: String,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     let verdict = client.call(&CanUser { user, right, path }).await?;
     if console.wants_json() {
         return console.json(&verdict);
     }
     console.line(&format!("{}: {}", if verdict.allowed { "yes" } else { "no" }, verdict.reason))?;
     if let Some(hint) = &verdict.hint {
-        console.say(format_args!("  {hint}"));
+        console.info(format_args!("  {hint}"));
     }
     Ok(())
 }
 
-async fn sessions(args: SessionsArgs, client: &Client, console: &mut Console) -> Outcome {
+async fn sessions(args: SessionsArgs, client: &Client, console: &mut Console) -> CliResult {
     let SessionsArgs { name: user, end } = args;
     if let Some(id) = end {
         let ended = client.call(&EndSession { id, user }).await?;
         if console.wants_json() {
             return console.json(&ended);
         }
-        console.say(format_args!("the session {} of {} is ended", short(&ended.id), ended.name));
+        console.info(format_args!("the session {} of {} is ended", short(&ended.id), ended.name));
         return Ok(());
     }
     let sessions = client.call(&ListSessions { user }).await?;
@@ -399,7 +399,7 @@ async fn sessions(args: SessionsArgs, client: &Client, console: &mut Console) ->
         return console.json(&sessions);
     }
     if sessions.is_empty() {
-        console.say("no online node has seen a session since its agent started");
+        console.info("no online node has seen a session since its agent started");
         return Ok(());
     }
     let mut table = Table::new(&["ID", "USER", "USED", "NODE", "EXPIRES", "FROM", "BROWSER"]);

@@ -6,19 +6,19 @@ use std::process::Stdio;
 use peerage_model::guests::Health;
 use tokio::process::Command;
 
-use super::driver::Trouble;
+use super::driver::EngineError;
 
 /// Runs a command as root, or as `user`, and returns its stdout. Under systemd it runs in a
 /// transient unit, so that a guest inherits neither the sandbox nor the cgroup of this process.
 ///
 /// # Errors
 /// If this process is not root, or if the command fails; the error includes its output.
-pub(super) async fn run(user: Option<u32>, words: &[&str]) -> Result<String, Trouble> {
+pub(super) async fn run(user: Option<u32>, argv: &[&str]) -> Result<String, EngineError> {
     if !rustix::process::geteuid().is_root() {
-        return Err(Trouble::new(Health::Denied, format!("only root can run {}", words[0])));
+        return Err(EngineError::new(Health::Denied, format!("only root can run {}", argv[0])));
     }
     let is_unit = user.is_some() || Path::new("/run/systemd/system").exists();
-    let mut command = Command::new(if is_unit { "systemd-run" } else { words[0] });
+    let mut command = Command::new(if is_unit { "systemd-run" } else { argv[0] });
     if is_unit {
         command.args(["--pipe", "--wait", "--collect", "--quiet", "--property=KillMode=process"]);
         if let Some(user) = user {
@@ -27,23 +27,25 @@ pub(super) async fn run(user: Option<u32>, words: &[&str]) -> Result<String, Tro
                 format!("--setenv=XDG_RUNTIME_DIR=/run/user/{user}"),
             ]);
         }
-        command.args(["--", words[0]]);
+        command.args(["--", argv[0]]);
     }
     // systemd expands variables in a command line.
-    if words.iter().any(|word| word.contains('$')) {
-        return Err(Trouble::failed("a name that contains $ cannot be passed on a command line"));
+    if argv.iter().any(|word| word.contains('$')) {
+        return Err(EngineError::failed(
+            "a name that contains $ cannot be passed on a command line",
+        ));
     }
-    command.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(&argv[1..]).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await;
     let output = output
-        .map_err(|error| Trouble::failed(format!("{} cannot be started: {error}", words[0])))?;
+        .map_err(|error| EngineError::failed(format!("{} cannot be started: {error}", argv[0])))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(if output.stderr.is_empty() {
+    let error_output = String::from_utf8_lossy(if output.stderr.is_empty() {
         &output.stdout
     } else {
         &output.stderr
     });
-    Err(Trouble::failed(format!("{} failed ({}): {said}", words[0], output.status)))
+    Err(EngineError::failed(format!("{} failed ({}): {error_output}", argv[0], output.status)))
 }

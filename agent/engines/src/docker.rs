@@ -10,7 +10,8 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use peerage_api::text::url_encoded;
 use peerage_model::guests::{
-    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, Order, State, Taken,
+    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
+    PowerOutcome, State,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -18,9 +19,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::driver::{Driver, Trouble, time_ms};
-use super::finding::Site;
-use super::http::{Client, json};
+use super::discovery::EngineSite;
+use super::driver::{Driver, EngineError, parse_time_ms};
+use super::http::{EngineHttpClient, parse_json};
 use super::{processes, systemd};
 
 /// Newest API version that this code supports. The lower of this and the engine's version is used.
@@ -28,10 +29,10 @@ const VERSION: (u32, u32) = (1, 52);
 
 /// Timeout for inspecting one container, and the time budget for all inspections of one listing.
 /// One stuck container must not hide the others.
-const INSPECT_MAX: Duration = Duration::from_secs(1);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before a failed inspection is retried.
-const INSPECT_AGAIN: Duration = Duration::from_secs(30);
+const INSPECT_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Default stop timeout of a container, in seconds.
 const STOP_SECONDS: u64 = 10;
@@ -41,7 +42,7 @@ const EVENT_BYTES_MAX: usize = 256 * 1024;
 const EVENTS_MAX: usize = 1024;
 
 /// Prefixes of event actions that do not affect the listing. Health checks generate many of them.
-const QUIET: [&str; 9] =
+const IGNORED_ACTIONS: [&str; 9] =
     ["exec", "health_status", "attach", "detach", "resize", "top", "archive", "copy", "export"];
 
 /// Labels that identify a container's manager. Compose precedes systemd because podman-compose
@@ -54,12 +55,12 @@ const MANAGERS: [(&str, ManagerKind); 4] = [
 ];
 
 pub(super) struct Docker {
-    site: Site,
-    client: Client,
+    site: EngineSite,
+    client: EngineHttpClient,
     /// The API version prefix of request paths, such as `/v1.41`.
     prefix: String,
     /// Cached inspections by container id, each with the container's state at that time.
-    inspected: BTreeMap<String, (String, Inspected)>,
+    inspected: BTreeMap<String, (String, ContainerDetails)>,
     /// Whether the listing must be repeated, because it ran out of time or an inspection failed.
     is_behind: bool,
     /// The ids of containers that had an event, and the task that reads them.
@@ -68,7 +69,7 @@ pub(super) struct Docker {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
+struct ContainerSummary {
     id: String,
     names: Option<Vec<String>>,
     image: Option<String>,
@@ -95,9 +96,9 @@ struct Endpoint {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Inspected {
-    state: Process,
-    config: Config,
+struct ContainerDetails {
+    state: ContainerState,
+    config: ContainerConfig,
     host_config: HostConfig,
     /// When the inspection failed, if it did.
     #[serde(skip)]
@@ -106,14 +107,14 @@ struct Inspected {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Config {
+struct ContainerConfig {
     /// In seconds; negative means no timeout.
     stop_timeout: Option<i64>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Process {
+struct ContainerState {
     status: Option<String>,
     pid: u32,
     exit_code: Option<i64>,
@@ -125,18 +126,18 @@ struct Process {
 #[serde(default, rename_all = "PascalCase")]
 struct HostConfig {
     auto_remove: bool,
-    restart_policy: Option<Policy>,
+    restart_policy: Option<DockerRestartPolicy>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Policy {
+struct DockerRestartPolicy {
     name: String,
 }
 
 impl Docker {
-    pub(super) fn new(site: &Site) -> Self {
-        let (client, inspected) = (Client::new(site), BTreeMap::new());
+    pub(super) fn new(site: &EngineSite) -> Self {
+        let (client, inspected) = (EngineHttpClient::new(site), BTreeMap::new());
         Self {
             site: site.clone(),
             client,
@@ -150,32 +151,34 @@ impl Docker {
     async fn get<T: DeserializeOwned + Send + 'static>(
         &mut self,
         path: &str,
-    ) -> Result<T, Trouble> {
-        let mut answer =
-            self.client.ask(Method::GET, &format!("{}{path}", self.prefix), "").await?;
+    ) -> Result<T, EngineError> {
+        let mut response =
+            self.client.request(Method::GET, &format!("{}{path}", self.prefix), "").await?;
         // An engine that no longer supports our version uses its own if the path has no version.
-        if answer.status() == StatusCode::BAD_REQUEST && !take(&mut self.prefix).is_empty() {
-            answer = self.client.ask(Method::GET, path, "").await?;
+        if response.status() == StatusCode::BAD_REQUEST && !take(&mut self.prefix).is_empty() {
+            response = self.client.request(Method::GET, path, "").await?;
         }
-        json(accepted(answer)?).await
+        parse_json(success_body(response)?).await
     }
 
-    async fn inspect(&mut self, id: &str) -> Result<Inspected, Trouble> {
+    async fn inspect(&mut self, id: &str) -> Result<ContainerDetails, EngineError> {
         self.get(&format!("/containers/{}/json", url_encoded(id, false))).await
     }
 
     /// Returns the pid of a container's init process: 0 if it is stopped, `None` if there is no
     /// such container.
-    async fn pid_of(&mut self, name: &str) -> Result<Option<u32>, Trouble> {
+    async fn pid_of(&mut self, name: &str) -> Result<Option<u32>, EngineError> {
         let path = format!("{}/containers/{}/json", self.prefix, url_encoded(name, false));
-        match self.client.ask(Method::GET, &path, "").await? {
-            answer if answer.status() == StatusCode::NOT_FOUND => Ok(None),
-            answer => Ok(Some(json::<Inspected>(accepted(answer)?).await?.state.pid)),
+        match self.client.request(Method::GET, &path, "").await? {
+            response if response.status() == StatusCode::NOT_FOUND => Ok(None),
+            response => {
+                Ok(Some(parse_json::<ContainerDetails>(success_body(response)?).await?.state.pid))
+            }
         }
     }
 
-    fn guest(&self, listed: Listed) -> Guest {
-        let Listed { id, names, image, state, labels, network_settings } = listed;
+    fn to_guest(&self, listed: ContainerSummary) -> Guest {
+        let ContainerSummary { id, names, image, state, labels, network_settings } = listed;
         // A linked container has extra names, prefixed with the other container's name.
         let names = names.iter().flatten().map(|name| name.trim_start_matches('/'));
         let name = names.min_by_key(|name| name.contains('/')).unwrap_or(&id);
@@ -212,11 +215,11 @@ impl Docker {
             );
             guest.macs.extend(mac);
         }
-        let Some((_, Inspected { state, host_config, .. })) = self.inspected.get(&id) else {
+        let Some((_, ContainerDetails { state, host_config, .. })) = self.inspected.get(&id) else {
             return guest;
         };
         let is_off = guest.state.is_off();
-        guest.since_ms = time_ms(if is_off { &state.finished_at } else { &state.started_at });
+        guest.since_ms = parse_time_ms(if is_off { &state.finished_at } else { &state.started_at });
         guest.pid = Some(state.pid).filter(|pid| *pid != 0 && !is_off);
         guest.is_transient = host_config.auto_remove;
         if let ("exited" | "stopped", Some(code)) = (word.as_str(), state.exit_code) {
@@ -233,41 +236,44 @@ impl Docker {
 }
 
 impl Driver for Docker {
-    async fn connect(&mut self) -> Result<(), Trouble> {
-        let answer =
-            self.client.ask(Method::GET, "/_ping", "").await.map_err(|trouble| {
-                match (trouble.health, self.site.source.engine) {
-                    (Health::Absent, Engine::Podman) if !self.site.is_configured => Trouble::new(
-                        Health::Absent,
-                        format!("{trouble}: `systemctl enable --now podman.socket`"),
-                    ),
-                    _ => trouble,
+    async fn connect(&mut self) -> Result<(), EngineError> {
+        let response =
+            self.client.request(Method::GET, "/_ping", "").await.map_err(|error| {
+                match (error.health, self.site.source.engine) {
+                    (Health::Absent, Engine::Podman) if !self.site.is_configured => {
+                        EngineError::new(
+                            Health::Absent,
+                            format!("{error}: `systemctl enable --now podman.socket`"),
+                        )
+                    }
+                    _ => error,
                 }
             })?;
         let version =
-            answer.headers().get("api-version").and_then(|it| it.to_str().ok()?.split_once('.'));
+            response.headers().get("api-version").and_then(|it| it.to_str().ok()?.split_once('.'));
         let version =
             version.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
-        let spoken = version.map(|theirs| VERSION.min(theirs));
-        self.prefix = spoken.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
+        let negotiated = version.map(|theirs| VERSION.min(theirs));
+        self.prefix =
+            negotiated.map(|(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
         // Events may have been missed. Keep only inspections of containers whose process still
         // runs.
         self.inspected.retain(|_, (_, inspected)| processes::exists(inspected.state.pid));
-        accepted(answer).map(drop)
+        success_body(response).map(drop)
     }
 
-    async fn follow(&mut self) -> Result<(), Trouble> {
-        let (mut answer, mut connection) =
-            self.client.open(Request::get(format!("{}/events", self.prefix))).await?;
-        if answer.status() == StatusCode::BAD_REQUEST {
-            (answer, connection) = self.client.open(Request::get("/events")).await?;
+    async fn subscribe(&mut self) -> Result<(), EngineError> {
+        let (mut response, mut connection) =
+            self.client.open_stream(Request::get(format!("{}/events", self.prefix))).await?;
+        if response.status() == StatusCode::BAD_REQUEST {
+            (response, connection) = self.client.open_stream(Request::get("/events")).await?;
         }
         let (sender, ids) = mpsc::channel(EVENTS_MAX);
         let reading = tokio::spawn(async move {
             // If the engine has no event stream, the guests are listed again after each reconnect
             // delay.
-            if answer.status().is_success() {
-                read_events(answer.into_body(), sender).await;
+            if response.status().is_success() {
+                read_events(response.into_body(), sender).await;
             }
             drop(connection);
         });
@@ -275,17 +281,17 @@ impl Driver for Docker {
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
+    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
         while let Some(id) = self.events.as_mut().and_then(|(ids, _)| ids.try_recv().ok()) {
             self.inspected.remove(&id);
         }
-        let mut all: Vec<Listed> = self.get("/containers/json?all=1").await?;
+        let mut all: Vec<ContainerSummary> = self.get("/containers/json?all=1").await?;
         all.truncate(GUESTS_MAX + 1);
         let states: BTreeSet<_> =
             all.iter().map(|it| (&*it.id, it.state.as_deref().unwrap_or_default())).collect();
         self.inspected.retain(|id, (state, inspected)| {
             states.contains(&(id, state))
-                && inspected.failed.is_none_or(|at| at.elapsed() < INSPECT_AGAIN)
+                && inspected.failed.is_none_or(|at| at.elapsed() < INSPECT_RETRY_DELAY)
         });
         let begun = Instant::now();
         self.is_behind = false;
@@ -293,17 +299,19 @@ impl Driver for Docker {
             if self.inspected.contains_key(id) {
                 continue;
             }
-            if self.events.is_some() && begun.elapsed() >= INSPECT_MAX {
+            if self.events.is_some() && begun.elapsed() >= INSPECT_TIMEOUT {
                 self.is_behind = true;
                 break;
             }
-            let inspected = timeout(INSPECT_MAX, self.inspect(id)).await.ok().and_then(Result::ok);
+            let inspected =
+                timeout(INSPECT_TIMEOUT, self.inspect(id)).await.ok().and_then(Result::ok);
             // Only the inspection or a later listing reveals a container that has just died.
             self.is_behind |= inspected.is_none();
-            let failed = Inspected { failed: Some(Instant::now()), ..Inspected::default() };
+            let failed =
+                ContainerDetails { failed: Some(Instant::now()), ..ContainerDetails::default() };
             self.inspected.insert(id.to_owned(), (state.to_owned(), inspected.unwrap_or(failed)));
         }
-        Ok(all.into_iter().map(|listed| self.guest(listed)).collect())
+        Ok(all.into_iter().map(|listed| self.to_guest(listed)).collect())
     }
 
     async fn changed(&mut self) -> bool {
@@ -313,8 +321,8 @@ impl Driver for Docker {
         ids.recv().await.map(|id| self.inspected.remove(&id)).is_some()
     }
 
-    async fn ping(&mut self) -> Result<(), Trouble> {
-        accepted(self.client.ask(Method::GET, "/_ping", "").await?).map(drop)
+    async fn ping(&mut self) -> Result<(), EngineError> {
+        success_body(self.client.request(Method::GET, "/_ping", "").await?).map(drop)
     }
 
     async fn disconnect(&mut self) {
@@ -325,7 +333,10 @@ impl Driver for Docker {
 
 /// Starts or stops a container. Uses its systemd unit if it has one, because systemd would
 /// otherwise undo the action.
-pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+pub(super) async fn power(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
     let mut docker = Docker::new(site);
     docker.connect().await?;
     if let (Some(unit), Action::Start | Action::Stop | Action::Restart) =
@@ -333,36 +344,43 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
     {
         let name = order.name.split('@').next().unwrap_or_default();
         let pid = docker.pid_of(name).await?;
-        if systemd::runs(site.source, unit, [name, &order.id], pid.filter(|pid| *pid != 0)).await? {
-            let taken = systemd::act(site.source.user, unit, order.action).await?;
+        if systemd::unit_runs_container(
+            site.source,
+            unit,
+            [name, &order.id],
+            pid.filter(|pid| *pid != 0),
+        )
+        .await?
+        {
+            let taken = systemd::control_unit(site.source.user, unit, order.action).await?;
             // A container that was started manually survives the stop of its unit. Podman returns
             // an error while it removes a container, which has stopped by then.
-            let runs = |pid: Result<Option<_>, Trouble>| matches!(pid, Ok(Some(1..)));
+            let runs = |pid: Result<Option<_>, EngineError>| matches!(pid, Ok(Some(1..)));
             if order.action != Action::Stop || !runs(docker.pid_of(name).await) {
                 return Ok(taken);
             }
         } else if pid.is_none() && order.id == order.name {
-            return Ok(Taken::NoUnit);
+            return Ok(PowerOutcome::NoUnit);
         }
     }
     // Without an explicit timeout, Podman kills a container immediately on restart.
     let ends = matches!(order.action, Action::Stop | Action::Restart);
-    let Inspected { config, host_config, .. } =
-        if ends { docker.inspect(&order.id).await? } else { Inspected::default() };
+    let ContainerDetails { config, host_config, .. } =
+        if ends { docker.inspect(&order.id).await? } else { ContainerDetails::default() };
     let own = config.stop_timeout.map_or(Some(STOP_SECONDS), |seconds| u64::try_from(seconds).ok());
     let seconds = order.timeout_s.or(own).filter(|_| ends);
-    let verb = if order.action == Action::Resume { "unpause" } else { order.action.word() };
+    let verb = if order.action == Action::Resume { "unpause" } else { order.action.as_str() };
     let query = seconds.map(|seconds| format!("?t={seconds}")).unwrap_or_default();
     let path =
         format!("{}/containers/{}/{verb}{query}", docker.prefix, url_encoded(&order.id, false));
-    let (begun, answer) = (Instant::now(), docker.client.ask(Method::POST, &path, "").await?);
-    if answer.status() != StatusCode::NOT_MODIFIED {
-        accepted(answer)?;
+    let (begun, response) = (Instant::now(), docker.client.request(Method::POST, &path, "").await?);
+    if response.status() != StatusCode::NOT_MODIFIED {
+        success_body(response)?;
     }
     // After a restart, or for an auto-removed container, no exit code reveals a kill.
     let has_code = order.action == Action::Stop && !host_config.auto_remove;
     let is_late = seconds.is_some_and(|seconds| begun.elapsed().as_secs() >= seconds);
-    Ok(if is_late && !has_code { Taken::Killed } else { Taken::Done })
+    Ok(if is_late && !has_code { PowerOutcome::Killed } else { PowerOutcome::Done })
 }
 
 /// Sends the container id of each relevant event. An event may span several frames.
@@ -394,7 +412,7 @@ async fn read_events(mut body: Incoming, ids: mpsc::Sender<String>) {
             let Event { r#type, action, actor } =
                 serde_json::from_slice(&take(&mut line)).unwrap_or_default();
             let is_news = !["image", "volume"].contains(&r#type.as_str())
-                && !QUIET.iter().any(|quiet| action.starts_with(quiet));
+                && !IGNORED_ACTIONS.iter().any(|quiet| action.starts_with(quiet));
             if is_news && ids.send(actor.id.chars().take(128).collect()).await.is_err() {
                 return;
             }
@@ -403,19 +421,19 @@ async fn read_events(mut body: Incoming, ids: mpsc::Sender<String>) {
 }
 
 /// Returns the body of a successful response, or the engine's error message.
-fn accepted(answer: Response<Bytes>) -> Result<Bytes, Trouble> {
+fn success_body(response: Response<Bytes>) -> Result<Bytes, EngineError> {
     #[derive(Deserialize)]
-    struct Refusal {
+    struct DockerErrorBody {
         message: String,
     }
-    let (status, body) = (answer.status(), answer.into_body());
+    let (status, body) = (response.status(), response.into_body());
     if status.is_success() {
         return Ok(body);
     }
-    let words = serde_json::from_slice(&body).map(|refusal: Refusal| refusal.message);
-    let words = words
+    let message = serde_json::from_slice(&body).map(|refusal: DockerErrorBody| refusal.message);
+    let message = message
         .unwrap_or_else(|_| String::from_utf8_lossy(&body[..body.len().min(1024)]).into_owned());
-    Err(Trouble::failed(format!("{} ({status})", words.trim())))
+    Err(EngineError::failed(format!("{} ({status})", message.trim())))
 }
 
 fn state_of(word: &str) -> State {

@@ -8,22 +8,22 @@ use std::time::UNIX_EPOCH;
 use peerage_model::guests::{Guest, Health};
 
 /// Maximum length of an engine's error message, in characters.
-const WORDS_MAX: usize = 300;
+const MESSAGE_CHARS_MAX: usize = 300;
 
 /// An error from a request to an engine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
-pub struct Trouble {
+pub struct EngineError {
     /// The engine health that this error implies.
     pub health: Health,
     /// The error message, from the engine itself if it gave one.
     pub why: String,
 }
 
-impl Trouble {
+impl EngineError {
     pub(super) fn new(health: Health, why: impl Display) -> Self {
         let why = why.to_string().trim().replace(char::is_control, " ");
-        Self { health, why: why.chars().take(WORDS_MAX).collect() }
+        Self { health, why: why.chars().take(MESSAGE_CHARS_MAX).collect() }
     }
 
     pub(super) fn failed(why: impl Display) -> Self {
@@ -31,7 +31,7 @@ impl Trouble {
     }
 
     /// Converts an error from opening one of the engine's sockets or files.
-    pub(super) fn at(path: &Path, error: &io::Error) -> Self {
+    pub(super) fn from_io(path: &Path, error: &io::Error) -> Self {
         let path = path.display();
         match error.kind() {
             io::ErrorKind::PermissionDenied => {
@@ -53,20 +53,20 @@ impl Trouble {
 /// A client for one engine. The caller applies a timeout to each call and makes one call at a time.
 pub(super) trait Driver: Send {
     /// Connects to the engine.
-    fn connect(&mut self) -> impl Future<Output = Result<(), Trouble>> + Send;
+    fn connect(&mut self) -> impl Future<Output = Result<(), EngineError>> + Send;
 
     /// Subscribes to the engine's events.
-    fn follow(&mut self) -> impl Future<Output = Result<(), Trouble>> + Send;
+    fn subscribe(&mut self) -> impl Future<Output = Result<(), EngineError>> + Send;
 
     /// Lists all guests.
-    fn list(&mut self) -> impl Future<Output = Result<Vec<Guest>, Trouble>> + Send;
+    fn list(&mut self) -> impl Future<Output = Result<Vec<Guest>, EngineError>> + Send;
 
     /// Waits until the guest list may have changed. Returns `false` if the event stream has ended.
     /// Cancel-safe.
     fn changed(&mut self) -> impl Future<Output = bool> + Send;
 
     /// Checks that the engine still responds.
-    fn ping(&mut self) -> impl Future<Output = Result<(), Trouble>> + Send;
+    fn ping(&mut self) -> impl Future<Output = Result<(), EngineError>> + Send;
 
     /// Closes all connections, so that an idle engine can exit.
     fn disconnect(&mut self) -> impl Future<Output = ()> + Send;
@@ -74,7 +74,7 @@ pub(super) trait Driver: Send {
 
 /// Parses an RFC 3339 time into Unix milliseconds. Returns `None` for the year 1, which engines use
 /// for "never".
-pub(super) fn time_ms(text: &str) -> Option<u64> {
+pub(super) fn parse_time_ms(text: &str) -> Option<u64> {
     let (local, ahead_s) = match text.strip_suffix('Z') {
         Some(local) => (local, 0),
         None => {
@@ -90,19 +90,19 @@ pub(super) fn time_ms(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::time_ms;
+    use super::parse_time_ms;
 
     #[test]
-    fn a_time_is_read_in_any_zone_and_never_is_none() {
+    fn time_parses_in_any_zone_and_never_is_none() {
         for text in [
             "1970-01-02T00:00:00.5Z",
             "1970-01-02T08:00:00.500000001+08:00",
             "1970-01-01T20:30:00.5-03:30",
         ] {
-            assert_eq!(time_ms(text), Some(86_400_500), "{text}");
+            assert_eq!(parse_time_ms(text), Some(86_400_500), "{text}");
         }
         for text in ["0001-01-01T00:00:00Z", "1970-01-01T00:00:00Z", "", "午前午前午前"] {
-            assert_eq!(time_ms(text), None, "{text}");
+            assert_eq!(parse_time_ms(text), None, "{text}");
         }
     }
 }

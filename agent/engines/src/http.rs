@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::driver::Trouble;
-use super::finding::Site;
+use super::discovery::EngineSite;
+use super::driver::EngineError;
 use super::systemd;
 
 /// Maximum size of a response body, in bytes. 2,000 containers take about 3 MB.
@@ -29,11 +29,11 @@ const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LARGE_BYTES: usize = 64 * 1024;
 
 /// Timeout for asking systemd whether an engine is running.
-const SYSTEMD_MAX: Duration = Duration::from_secs(1);
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends sequential requests to one engine over a keep-alive connection.
-pub(super) struct Client {
-    site: Site,
+pub(super) struct EngineHttpClient {
+    site: EngineSite,
     kept: Option<Connection>,
 }
 
@@ -43,18 +43,18 @@ pub(super) struct Connection {
     _task: AbortOnDropHandle<()>,
 }
 
-impl Client {
-    pub(super) fn new(site: &Site) -> Self {
+impl EngineHttpClient {
+    pub(super) fn new(site: &EngineSite) -> Self {
         Self { site: site.clone(), kept: None }
     }
 
     /// Sends a request and reads the whole response.
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &mut self,
         method: Method,
         path: &str,
         body: &str,
-    ) -> Result<Response<Bytes>, Trouble> {
+    ) -> Result<Response<Bytes>, EngineError> {
         let kept = match self.kept.take() {
             Some(mut kept) => kept.sender.ready().await.ok().map(|()| kept),
             None => None,
@@ -67,11 +67,11 @@ impl Client {
             connection.send(Request::builder().method(method).uri(path), body).await?.into_parts();
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| {
             match error.is::<LengthLimitError>() {
-                true => Trouble::failed(format!(
+                true => EngineError::failed(format!(
                     "its response is larger than {} MiB",
                     BODY_BYTES_MAX >> 20
                 )),
-                false => Trouble::failed(format!("its response is truncated: {error}")),
+                false => EngineError::failed(format!("its response is truncated: {error}")),
             }
         })?;
         self.kept = Some(connection);
@@ -79,10 +79,10 @@ impl Client {
     }
 
     /// Sends a request with a streaming response, on a separate connection.
-    pub(super) async fn open(
+    pub(super) async fn open_stream(
         &self,
         request: Builder,
-    ) -> Result<(Response<Incoming>, Connection), Trouble> {
+    ) -> Result<(Response<Incoming>, Connection), EngineError> {
         let mut connection = self.connect().await?;
         Ok((connection.send(request, "").await?, connection))
     }
@@ -91,42 +91,57 @@ impl Client {
         self.kept = None;
     }
 
-    async fn connect(&self) -> Result<Connection, Trouble> {
-        let Site { place, source, .. } = &self.site;
+    async fn connect(&self) -> Result<Connection, EngineError> {
+        let EngineSite { place, source, .. } = &self.site;
         // Connecting would make systemd start the engine again, even while it is stopping.
-        if let Some(units) = self.site.units()
-            && timeout(SYSTEMD_MAX, systemd::waits_for_call(units)).await.unwrap_or(false)
+        if let Some(units) = self.site.activation_unit()
+            && timeout(SYSTEMD_TIMEOUT, systemd::awaits_socket_activation(units))
+                .await
+                .unwrap_or(false)
         {
-            return Err(Trouble::new(Health::Absent, format!("{units}.service does not run")));
+            return Err(EngineError::new(Health::Absent, format!("{units}.service does not run")));
         }
-        let stream =
-            UnixStream::connect(place).await.map_err(|error| Trouble::at(place, &error))?;
+        let stream = UnixStream::connect(place)
+            .await
+            .map_err(|error| EngineError::from_io(place, &error))?;
         // A user can replace their socket with a symlink to root's or another user's.
         if source.user.is_some() && stream.peer_cred().ok().map(|peer| peer.uid()) != source.user {
-            return Err(Trouble::failed(format!("another user listens on {}", place.display())));
+            return Err(EngineError::failed(format!(
+                "another user listens on {}",
+                place.display()
+            )));
         }
         let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(Trouble::failed)?;
+            http1::handshake(TokioIo::new(stream)).await.map_err(EngineError::failed)?;
         let task = tokio::spawn(async move { drop(connection.with_upgrades().await) });
         Ok(Connection { sender, _task: AbortOnDropHandle::new(task) })
     }
 }
 
 impl Connection {
-    async fn send(&mut self, request: Builder, body: &str) -> Result<Response<Incoming>, Trouble> {
+    async fn send(
+        &mut self,
+        request: Builder,
+        body: &str,
+    ) -> Result<Response<Incoming>, EngineError> {
         let request = request.header(HOST, "localhost").header(CONTENT_TYPE, "application/json");
-        let request = request.body(Full::from(body.to_owned())).map_err(Trouble::failed)?;
+        let request = request.body(Full::from(body.to_owned())).map_err(EngineError::failed)?;
         self.sender.send_request(request).await.map_err(|error| match error.is_parse() {
-            true => Trouble::failed(format!("its response is not valid HTTP: {error}")),
-            false => Trouble::new(Health::Absent, "it closed the connection without a response"),
+            true => EngineError::failed(format!("its response is not valid HTTP: {error}")),
+            false => {
+                EngineError::new(Health::Absent, "it closed the connection without a response")
+            }
         })
     }
 }
 
 /// Parses a response body as JSON.
-pub(super) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> Result<T, Trouble> {
+pub(super) async fn parse_json<T: DeserializeOwned + Send + 'static>(
+    body: Bytes,
+) -> Result<T, EngineError> {
     let is_large = body.len() >= LARGE_BYTES;
     let read = move || serde_json::from_slice(&body);
-    let read = if is_large { spawn_blocking(read).await.map_err(Trouble::failed)? } else { read() };
-    read.map_err(|error| Trouble::failed(format!("its response cannot be parsed: {error}")))
+    let read =
+        if is_large { spawn_blocking(read).await.map_err(EngineError::failed)? } else { read() };
+    read.map_err(|error| EngineError::failed(format!("its response cannot be parsed: {error}")))
 }

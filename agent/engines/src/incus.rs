@@ -10,8 +10,8 @@ use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use peerage_api::text::url_encoded;
 use peerage_model::guests::{
-    Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, Order, State, Taken,
-    machine_mark,
+    Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
+    machine_id_hash,
 };
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -21,18 +21,18 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::driver::{Driver, Trouble, time_ms};
-use super::finding::Site;
-use super::http::{self, Client};
+use super::discovery::EngineSite;
+use super::driver::{Driver, EngineError, parse_time_ms};
+use super::http::{self, EngineHttpClient};
 use super::processes;
 
 /// Timeout for one instance's state request, and the time budget for all such requests of one
 /// listing. One unresponsive VM must not hide the others.
-const STATE_MAX: Duration = Duration::from_secs(1);
+const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before the state is fetched again for a VM, whose addresses appear late, or for an
 /// instance that did not respond.
-const STATE_AGAIN: Duration = Duration::from_secs(30);
+const STATE_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The opcodes of WebSocket frames (RFC 6455, section 5.2).
 const CLOSE: u8 = 8;
@@ -40,12 +40,12 @@ const PING: u8 = 9;
 const PONG: u8 = 10;
 
 pub(super) struct Incus {
-    client: Client,
+    client: EngineHttpClient,
     /// This host's name in an Incus cluster, which lists the instances of all its members.
     location: Option<String>,
     /// The cached state of each running instance and when it was fetched, keyed by id and start
     /// time.
-    runs: BTreeMap<(String, Option<u64>), (Run, Instant)>,
+    runs: BTreeMap<(String, Option<u64>), (InstanceState, Instant)>,
     is_behind: bool,
     events: Option<(Arc<Notify>, AbortOnDropHandle<()>)>,
 }
@@ -87,7 +87,7 @@ struct Instance {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Run {
+struct InstanceState {
     pid: i64,
     network: Option<BTreeMap<String, Interface>>,
 }
@@ -106,9 +106,9 @@ struct Address {
 }
 
 impl Incus {
-    pub(super) fn new(site: &Site) -> Self {
+    pub(super) fn new(site: &EngineSite) -> Self {
         Self {
-            client: Client::new(site),
+            client: EngineHttpClient::new(site),
             location: None,
             runs: BTreeMap::new(),
             is_behind: false,
@@ -116,19 +116,19 @@ impl Incus {
         }
     }
 
-    async fn ask<T: DeserializeOwned + Send + 'static>(
+    async fn request<T: DeserializeOwned + Send + 'static>(
         &mut self,
         method: Method,
         path: &str,
         body: &str,
-    ) -> Result<Envelope<T>, Trouble> {
-        let answer = self.client.ask(method, path, body).await?;
-        let status = answer.status();
+    ) -> Result<Envelope<T>, EngineError> {
+        let response = self.client.request(method, path, body).await?;
+        let status = response.status();
         if status.is_success() {
-            return http::json(answer.into_body()).await;
+            return http::parse_json(response.into_body()).await;
         }
-        let refusal = http::json::<Envelope<IgnoredAny>>(answer.into_body()).await;
-        Err(Trouble::failed(format!(
+        let refusal = http::parse_json::<Envelope<IgnoredAny>>(response.into_body()).await;
+        Err(EngineError::failed(format!(
             "{} ({status})",
             refusal.map(|it| it.error).unwrap_or_default()
         )))
@@ -137,64 +137,64 @@ impl Incus {
     async fn get<T: DeserializeOwned + Send + 'static>(
         &mut self,
         path: &str,
-    ) -> Result<T, Trouble> {
-        let envelope = self.ask(Method::GET, path, "").await?;
-        envelope
-            .metadata
-            .ok_or_else(|| Trouble::failed(format!("its response is empty: {}", envelope.error)))
+    ) -> Result<T, EngineError> {
+        let envelope = self.request(Method::GET, path, "").await?;
+        envelope.metadata.ok_or_else(|| {
+            EngineError::failed(format!("its response is empty: {}", envelope.error))
+        })
     }
 }
 
 impl Driver for Incus {
-    async fn connect(&mut self) -> Result<(), Trouble> {
+    async fn connect(&mut self) -> Result<(), EngineError> {
         let Server { environment } = self.get("/1.0").await?;
         self.location = environment.server_clustered.then_some(environment.server_name);
         Ok(())
     }
 
-    async fn follow(&mut self) -> Result<(), Trouble> {
+    async fn subscribe(&mut self) -> Result<(), EngineError> {
         let request = Request::get("/1.0/events?type=lifecycle&all-projects=true")
             .header(CONNECTION, "Upgrade")
             .header(UPGRADE, "websocket")
             .header(SEC_WEBSOCKET_VERSION, "13")
             .header(SEC_WEBSOCKET_KEY, data_encoding::BASE64.encode(&rand::random::<[u8; 16]>()));
-        let (answer, _connection) = self.client.open(request).await?;
-        let (socket, news) = (hyper::upgrade::on(answer).await, Arc::new(Notify::new()));
-        let told = news.clone();
+        let (response, _connection) = self.client.open_stream(request).await?;
+        let (socket, news) = (hyper::upgrade::on(response).await, Arc::new(Notify::new()));
+        let notifier = news.clone();
         let reading = tokio::spawn(async move {
             // If the engine has no event stream, the guests are listed again after each reconnect
             // delay.
             if let Ok(socket) = socket {
-                let _ = read_events(TokioIo::new(socket), &told).await;
+                let _ = read_events(TokioIo::new(socket), &notifier).await;
             }
         });
         self.events = Some((news, AbortOnDropHandle::new(reading)));
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
+    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
         let all: Vec<Instance> = self.get("/1.0/instances?recursion=1&all-projects=true").await?;
         let own =
             all.into_iter().filter(|it| self.location.is_none() || it.location == self.location);
-        let mut guests: Vec<Guest> = own.take(GUESTS_MAX + 1).map(guest).collect();
+        let mut guests: Vec<Guest> = own.take(GUESTS_MAX + 1).map(to_guest).collect();
         let (mut before, begun) = (std::mem::take(&mut self.runs), Instant::now());
         self.is_behind = false;
         for guest in
             guests.iter_mut().filter(|it| matches!(it.state, State::Running | State::Paused))
         {
             let key = (guest.id.clone(), guest.since_ms);
-            let is_old = |(run, at): &(Run, Instant)| {
-                (guest.kind == Kind::Vm || run.pid == 0) && at.elapsed() >= STATE_AGAIN
+            let is_old = |(run, at): &(InstanceState, Instant)| {
+                (guest.kind == Kind::Vm || run.pid == 0) && at.elapsed() >= STATE_REFRESH_INTERVAL
             };
             let (run, at) = match before.remove(&key) {
-                Some(known) if !is_old(&known) || begun.elapsed() >= STATE_MAX => known,
-                None if begun.elapsed() >= STATE_MAX => {
+                Some(known) if !is_old(&known) || begun.elapsed() >= STATE_TIMEOUT => known,
+                None if begun.elapsed() >= STATE_TIMEOUT => {
                     self.is_behind = true;
                     continue;
                 }
                 _ => {
-                    let told = timeout(STATE_MAX, self.get(&state_path(&guest.id))).await;
-                    (told.ok().and_then(Result::ok).unwrap_or_default(), Instant::now())
+                    let fetched = timeout(STATE_TIMEOUT, self.get(&state_path(&guest.id))).await;
+                    (fetched.ok().and_then(Result::ok).unwrap_or_default(), Instant::now())
                 }
             };
             guest.pid = u32::try_from(run.pid).ok().filter(|pid| *pid != 0);
@@ -225,7 +225,7 @@ impl Driver for Incus {
         }
     }
 
-    async fn ping(&mut self) -> Result<(), Trouble> {
+    async fn ping(&mut self) -> Result<(), EngineError> {
         self.get::<IgnoredAny>("/").await.map(drop)
     }
 
@@ -235,7 +235,10 @@ impl Driver for Incus {
     }
 }
 
-pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+pub(super) async fn power(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
     #[derive(Deserialize)]
     struct Operation {
         #[serde(default)]
@@ -245,17 +248,18 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
         Action::Kill => "stop",
         Action::Pause => "freeze",
         Action::Resume => "unfreeze",
-        action => action.word(),
+        action => action.as_str(),
     };
-    let wish = json!({"action": action, "force": order.action == Action::Kill, "timeout": order.deadline().as_secs()});
+    let request_body = json!({"action": action, "force": order.action == Action::Kill, "timeout": order.deadline().as_secs()});
     let mut incus = Incus::new(site);
-    let begun =
-        incus.ask::<IgnoredAny>(Method::PUT, &state_path(&order.id), &wish.to_string()).await?;
+    let begun = incus
+        .request::<IgnoredAny>(Method::PUT, &state_path(&order.id), &request_body.to_string())
+        .await?;
     let id =
         begun.operation.rsplit('/').next().and_then(|id| id.split('?').next()).unwrap_or_default();
     let Operation { err } =
         incus.get(&format!("/1.0/operations/{}/wait", url_encoded(id, false))).await?;
-    if err.is_empty() { Ok(Taken::Done) } else { Err(Trouble::failed(err)) }
+    if err.is_empty() { Ok(PowerOutcome::Done) } else { Err(EngineError::failed(err)) }
 }
 
 fn state_path(id: &str) -> String {
@@ -267,7 +271,7 @@ fn state_path(id: &str) -> String {
     )
 }
 
-fn guest(instance: Instance) -> Guest {
+fn to_guest(instance: Instance) -> Guest {
     let name = match instance.project.as_deref() {
         None | Some("" | "default") => instance.name,
         Some(project) => format!("{}@{project}", instance.name),
@@ -289,7 +293,11 @@ fn guest(instance: Instance) -> Guest {
     let config = instance.config.unwrap_or_default();
     let starts = config.get("boot.autostart").is_some_and(|value| value == "true");
     Guest {
-        since_ms: instance.last_used_at.as_deref().and_then(time_ms).filter(|_| !state.is_off()),
+        since_ms: instance
+            .last_used_at
+            .as_deref()
+            .and_then(parse_time_ms)
+            .filter(|_| !state.is_off()),
         macs: config
             .iter()
             .filter(|(key, _)| key.ends_with(".hwaddr"))
@@ -297,7 +305,7 @@ fn guest(instance: Instance) -> Guest {
             .collect(),
         image: config.get("image.description").cloned(),
         manager: starts.then(|| Manager::new(ManagerKind::Autostart, "")),
-        machine: config.get("volatile.uuid").and_then(|uuid| machine_mark(uuid)),
+        machine: config.get("volatile.uuid").and_then(|uuid| machine_id_hash(uuid)),
         is_transient: instance.ephemeral == Some(true),
         ..Guest::new(Engine::Incus, &name, &name, kind, state, &instance.status)
     }

@@ -7,9 +7,9 @@
 //! engine is started or kept running just to be monitored.
 
 mod command;
+mod discovery;
 mod docker;
 mod driver;
-mod finding;
 mod http;
 mod incus;
 mod libvirt;
@@ -20,35 +20,43 @@ mod processes;
 mod pve;
 mod qemu;
 mod systemd;
-mod watching;
+mod watch;
 mod xdr;
 
-use peerage_model::guests::{Engine, Health, Order, Report, Taken};
+use peerage_model::guests::{Engine, Health, PowerOrder, PowerOutcome, Report};
 use tokio::sync::mpsc;
 
-use self::polled::Polled;
-use self::watching::Watch;
+use self::polled::PollingDriver;
+use self::watch::EngineWatcher;
 
-pub use driver::Trouble;
-pub use finding::{Places, Site, find};
-pub use processes::{Neighbours, Usage, network_of, own_macs, running_by_groups, usage_of};
+pub use discovery::{EnginePaths, EngineSite, discover};
+pub use driver::EngineError;
+pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};
 pub use systemd::unit_exists;
 
 /// Sends reports of an engine's guests and health until the receiver is dropped. Returns early,
 /// with the error, only if this user is denied access to the engine.
-pub async fn watch(site: &Site, reports: &mpsc::Sender<Report>) -> Option<Trouble> {
+pub async fn watch(site: &EngineSite, reports: &mpsc::Sender<Report>) -> Option<EngineError> {
     let watching = async {
         match site.source.engine {
             Engine::Docker | Engine::Podman => {
-                Watch::run(site, docker::Docker::new(site), reports).await
+                EngineWatcher::run(site, docker::Docker::new(site), reports).await
             }
-            Engine::Incus => Watch::run(site, incus::Incus::new(site), reports).await,
-            Engine::Libvirt => Watch::run(site, libvirt::Libvirt::new(site), reports).await,
-            Engine::Machined => Watch::run(site, machined::Machined::new(site), reports).await,
-            Engine::Lxc => Watch::run(site, Polled::new(lxc::Lxc::new(site)), reports).await,
-            Engine::Pve => Watch::run(site, Polled::new(pve::Pve::new(site)), reports).await,
-            Engine::Qemu => Watch::run(site, Polled::new(qemu::Qemu::default()), reports).await,
-            Engine::Other => unknown(),
+            Engine::Incus => EngineWatcher::run(site, incus::Incus::new(site), reports).await,
+            Engine::Libvirt => EngineWatcher::run(site, libvirt::Libvirt::new(site), reports).await,
+            Engine::Machined => {
+                EngineWatcher::run(site, machined::Machined::new(site), reports).await
+            }
+            Engine::Lxc => {
+                EngineWatcher::run(site, PollingDriver::new(lxc::Lxc::new(site)), reports).await
+            }
+            Engine::Pve => {
+                EngineWatcher::run(site, PollingDriver::new(pve::Pve::new(site)), reports).await
+            }
+            Engine::Qemu => {
+                EngineWatcher::run(site, PollingDriver::new(qemu::Qemu::default()), reports).await
+            }
+            Engine::Other => unknown_engine_error(),
         }
     };
     tokio::select! {
@@ -61,14 +69,14 @@ pub async fn watch(site: &Site, reports: &mpsc::Sender<Report>) -> Option<Troubl
 ///
 /// # Errors
 /// If the engine returns an error or cannot be reached.
-pub async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
     // The id and the name become part of a URL or a command line.
     let is_plain = |text: &String| {
         text.starts_with(|c: char| c.is_alphanumeric() || c == '_') && !text.contains(['/', '\0'])
     };
     let is_named = site.source.engine != Engine::Libvirt;
     if !is_plain(&order.id) || (is_named && !is_plain(&order.name)) {
-        return Err(Trouble::failed(format!("{:?} is not a valid guest name", order.name)));
+        return Err(EngineError::failed(format!("{:?} is not a valid guest name", order.name)));
     }
     match site.source.engine {
         Engine::Docker | Engine::Podman => docker::power(site, order).await,
@@ -77,10 +85,10 @@ pub async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
         Engine::Machined => machined::power(site, order).await,
         Engine::Lxc => lxc::power(site, order).await,
         Engine::Pve => pve::power(site, order).await,
-        Engine::Qemu | Engine::Other => Err(Trouble::failed("its guests are only shown")),
+        Engine::Qemu | Engine::Other => Err(EngineError::failed("its guests are only shown")),
     }
 }
 
-fn unknown() -> Trouble {
-    Trouble { health: Health::Denied, why: "this version does not know the engine".to_owned() }
+fn unknown_engine_error() -> EngineError {
+    EngineError { health: Health::Denied, why: "this version does not know the engine".to_owned() }
 }

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use peerage_model::guests::{
-    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, Order, State, Taken,
-    machine_mark,
+    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
+    PowerOutcome, State, machine_id_hash,
 };
 
-use super::driver::{Driver, Trouble};
-use super::finding::Site;
+use super::discovery::EngineSite;
+use super::driver::{Driver, EngineError};
 use super::processes;
-use super::xdr::{Rpc, Writer};
+use super::xdr::{LibvirtRpc, XdrWriter};
 
 /// Procedure numbers from libvirt's remote_protocol.x.
 const OPEN: u32 = 1;
@@ -42,11 +42,11 @@ const INACTIVE: u32 = 2;
 const POLKIT: u32 = 2;
 
 /// Directory in which the QEMU driver keeps each domain's pid file.
-const RUNNING: &str = "/run/libvirt/qemu";
+const PID_DIR: &str = "/run/libvirt/qemu";
 
 pub(super) struct Libvirt {
     socket: PathBuf,
-    rpc: Option<Rpc>,
+    rpc: Option<LibvirtRpc>,
     /// The MAC addresses and first disk of each domain. The key changes when a domain starts or
     /// stops.
     devices: BTreeMap<Domain, (Vec<String>, Option<String>)>,
@@ -61,8 +61,8 @@ struct Domain {
 }
 
 impl Domain {
-    fn written(&self) -> Writer {
-        Writer::default().text(&self.name).fixed(&self.uuid).number(self.number)
+    fn encode(&self) -> XdrWriter {
+        XdrWriter::default().text(&self.name).fixed(&self.uuid).number(self.number)
     }
 
     fn id(&self) -> String {
@@ -72,51 +72,51 @@ impl Domain {
 }
 
 impl Libvirt {
-    pub(super) fn new(site: &Site) -> Self {
+    pub(super) fn new(site: &EngineSite) -> Self {
         Self { socket: site.place.clone(), rpc: None, devices: BTreeMap::new() }
     }
 }
 
-fn connected(rpc: &mut Option<Rpc>) -> Result<&mut Rpc, Trouble> {
-    rpc.as_mut().ok_or_else(|| Trouble::new(Health::Absent, "it is not connected"))
+fn require_connection(rpc: &mut Option<LibvirtRpc>) -> Result<&mut LibvirtRpc, EngineError> {
+    rpc.as_mut().ok_or_else(|| EngineError::new(Health::Absent, "it is not connected"))
 }
 
 impl Driver for Libvirt {
-    async fn connect(&mut self) -> Result<(), Trouble> {
+    async fn connect(&mut self) -> Result<(), EngineError> {
         self.devices.clear();
         self.rpc = Some(open(&self.socket, true).await?);
         Ok(())
     }
 
-    async fn follow(&mut self) -> Result<(), Trouble> {
+    async fn subscribe(&mut self) -> Result<(), EngineError> {
         // Subscribe to the lifecycle events of all domains.
-        connected(&mut self.rpc)?
-            .call(REGISTER, Writer::default().number(0).number(0))
+        require_connection(&mut self.rpc)?
+            .call(REGISTER, XdrWriter::default().number(0).number(0))
             .await?
             .map(drop)
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
-        let rpc = connected(&mut self.rpc)?;
+    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
+        let rpc = require_connection(&mut self.rpc)?;
         rpc.has_event = false;
-        let all = domains(rpc, 0).await?;
+        let all = list_domains(rpc, 0).await?;
         let (transient, autostart) =
-            (domains(rpc, TRANSIENT).await?, domains(rpc, AUTOSTART).await?);
+            (list_domains(rpc, TRANSIENT).await?, list_domains(rpc, AUTOSTART).await?);
         self.devices.retain(|domain, _| all.binary_search(domain).is_ok());
         let mut guests = Vec::new();
         for domain in all {
             // A domain may have been undefined since it was listed.
-            let Ok(mut told) = rpc.call(GET_STATE, domain.written().number(0)).await? else {
+            let Ok(mut reply) = rpc.call(GET_STATE, domain.encode().number(0)).await? else {
                 continue;
             };
-            let (state, word) = state_of(told.number()?, told.number()?);
+            let (state, word) = state_of(reply.number()?, reply.number()?);
             if !self.devices.contains_key(&domain)
-                && let Ok(mut told) = rpc.call(GET_XML, domain.written().number(INACTIVE)).await?
+                && let Ok(mut reply) = rpc.call(GET_XML, domain.encode().number(INACTIVE)).await?
             {
-                self.devices.insert(domain.clone(), devices(&told.text()?));
+                self.devices.insert(domain.clone(), parse_devices(&reply.text()?));
             }
             let (macs, image) = self.devices.get(&domain).cloned().unwrap_or_default();
-            let pid = fs::read_to_string(Path::new(RUNNING).join(format!("{}.pid", domain.name)));
+            let pid = fs::read_to_string(Path::new(PID_DIR).join(format!("{}.pid", domain.name)));
             let pid = pid.ok().and_then(|pid| pid.trim().parse().ok()).filter(|_| !state.is_off());
             guests.push(Guest {
                 pid,
@@ -127,7 +127,7 @@ impl Driver for Libvirt {
                     .binary_search(&domain)
                     .is_ok()
                     .then(|| Manager::new(ManagerKind::Autostart, "")),
-                machine: machine_mark(&domain.id()),
+                machine: machine_id_hash(&domain.id()),
                 is_transient: transient.binary_search(&domain).is_ok(),
                 ..Guest::new(Engine::Libvirt, &domain.id(), &domain.name, Kind::Vm, state, word)
             });
@@ -137,66 +137,71 @@ impl Driver for Libvirt {
 
     async fn changed(&mut self) -> bool {
         let Some(rpc) = &mut self.rpc else { return false };
-        rpc.event().await
+        rpc.wait_for_event().await
     }
 
-    async fn ping(&mut self) -> Result<(), Trouble> {
-        connected(&mut self.rpc)?.call(GET_VERSION, Writer::default()).await?.map(drop)
+    async fn ping(&mut self) -> Result<(), EngineError> {
+        require_connection(&mut self.rpc)?.call(GET_VERSION, XdrWriter::default()).await?.map(drop)
     }
 
     async fn disconnect(&mut self) {
         if let Some(mut rpc) = self.rpc.take() {
             // libvirt logs an error if a client disconnects without closing.
-            let _ = rpc.call(CLOSE, Writer::default()).await;
+            let _ = rpc.call(CLOSE, XdrWriter::default()).await;
         }
     }
 }
 
-pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+pub(super) async fn power(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
     let place = site.place.to_string_lossy();
     let mut rpc = open(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
-    let domain = domains(&mut rpc, 0).await?.into_iter().find(|domain| domain.id() == order.id);
+    let domain =
+        list_domains(&mut rpc, 0).await?.into_iter().find(|domain| domain.id() == order.id);
     let domain = domain
-        .ok_or_else(|| Trouble::failed(format!("there is no domain {}", order.id)))?
-        .written();
+        .ok_or_else(|| EngineError::failed(format!("there is no domain {}", order.id)))?
+        .encode();
     let (procedure, arguments, taken) = match order.action {
-        Action::Start => (CREATE, domain.number(0), Taken::Done),
-        Action::Stop => (SHUTDOWN, domain.number(0), Taken::Begun),
-        Action::Restart => (REBOOT, domain.number(0), Taken::Untold),
-        Action::Kill => (DESTROY, domain.number(0), Taken::Done),
-        Action::Pause => (SUSPEND, domain, Taken::Done),
-        Action::Resume => (RESUME, domain, Taken::Done),
+        Action::Start => (CREATE, domain.number(0), PowerOutcome::Done),
+        Action::Stop => (SHUTDOWN, domain.number(0), PowerOutcome::Begun),
+        Action::Restart => (REBOOT, domain.number(0), PowerOutcome::Untold),
+        Action::Kill => (DESTROY, domain.number(0), PowerOutcome::Done),
+        Action::Pause => (SUSPEND, domain, PowerOutcome::Done),
+        Action::Resume => (RESUME, domain, PowerOutcome::Done),
     };
     let done = rpc.call(procedure, arguments).await?;
-    let _ = rpc.call(CLOSE, Writer::default()).await;
+    let _ = rpc.call(CLOSE, XdrWriter::default()).await;
     done.map(|_| taken)
 }
 
 /// Connects to libvirt's default hypervisor.
-async fn open(socket: &Path, only_reads: bool) -> Result<Rpc, Trouble> {
-    let mut rpc = Rpc::at(socket).await?;
-    let mut ways = rpc.call(AUTH_LIST, Writer::default()).await??;
-    if ways.number()? > 0 && ways.number()? == POLKIT {
-        rpc.call(AUTH_POLKIT, Writer::default()).await??;
+async fn open(socket: &Path, only_reads: bool) -> Result<LibvirtRpc, EngineError> {
+    let mut rpc = LibvirtRpc::connect(socket).await?;
+    let mut auth_types = rpc.call(AUTH_LIST, XdrWriter::default()).await??;
+    if auth_types.number()? > 0 && auth_types.number()? == POLKIT {
+        rpc.call(AUTH_POLKIT, XdrWriter::default()).await??;
     }
-    rpc.call(OPEN, Writer::default().number(1).text("").number(only_reads.into())).await??;
+    rpc.call(OPEN, XdrWriter::default().number(1).text("").number(only_reads.into())).await??;
     Ok(rpc)
 }
 
 /// Lists the domains that match `flags`, sorted.
-async fn domains(rpc: &mut Rpc, flags: u32) -> Result<Vec<Domain>, Trouble> {
-    let mut told = rpc.call(LIST, Writer::default().number(1).number(flags)).await??;
-    let count = (told.number()? as usize).min(GUESTS_MAX + 1);
-    let domain =
-        |_| Ok(Domain { name: told.text()?, uuid: told.fixed(16)?.into(), number: told.number()? });
-    let mut all = (0..count).map(domain).collect::<Result<Vec<_>, Trouble>>()?;
+async fn list_domains(rpc: &mut LibvirtRpc, flags: u32) -> Result<Vec<Domain>, EngineError> {
+    let mut reply = rpc.call(LIST, XdrWriter::default().number(1).number(flags)).await??;
+    let count = (reply.number()? as usize).min(GUESTS_MAX + 1);
+    let domain = |_| {
+        Ok(Domain { name: reply.text()?, uuid: reply.fixed(16)?.into(), number: reply.number()? })
+    };
+    let mut all = (0..count).map(domain).collect::<Result<Vec<_>, EngineError>>()?;
     all.sort();
     Ok(all)
 }
 
 /// Extracts the MAC addresses and the first disk from domain XML. libvirt writes each element on
 /// its own line, in a fixed format.
-fn devices(xml: &str) -> (Vec<String>, Option<String>) {
+fn parse_devices(xml: &str) -> (Vec<String>, Option<String>) {
     let value = |line: &str, start: &str| {
         Some(line.trim().strip_prefix(start)?.split('\'').next()?.to_owned())
     };

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use peerage_model::guests::{
-    Action, Engine, Guest, Kind, Manager, ManagerKind, Order, State, Taken,
+    Action, Engine, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
 };
 
-use super::driver::Trouble;
-use super::finding::{SOCKETS, Site, entries};
-use super::polled::Look;
+use super::discovery::{EngineSite, SOCKETS, sorted_entries};
+use super::driver::EngineError;
+use super::polled::GuestScanner;
 use super::{command, processes};
 
 pub(super) struct Lxc {
@@ -21,15 +21,18 @@ pub(super) struct Lxc {
 }
 
 impl Lxc {
-    pub(super) fn new(site: &Site) -> Self {
-        Self { folder: site.place.clone(), is_of_pve: Site::usual(Engine::Pve.into()).is_some() }
+    pub(super) fn new(site: &EngineSite) -> Self {
+        Self {
+            folder: site.place.clone(),
+            is_of_pve: EngineSite::detect(Engine::Pve.into()).is_some(),
+        }
     }
 }
 
-impl Look for Lxc {
-    fn look(&mut self) -> Result<Vec<Guest>, Trouble> {
-        fs::read_dir(&self.folder).map_err(|error| Trouble::at(&self.folder, &error))?;
-        let mut folders = entries(&self.folder);
+impl GuestScanner for Lxc {
+    fn scan(&mut self) -> Result<Vec<Guest>, EngineError> {
+        fs::read_dir(&self.folder).map_err(|error| EngineError::from_io(&self.folder, &error))?;
+        let mut folders = sorted_entries(&self.folder);
         // A container's directory is usually not readable by other users.
         folders.retain(|folder| {
             folder.is_dir() && !matches!(folder.join("config").try_exists(), Ok(false))
@@ -43,14 +46,14 @@ impl Look for Lxc {
         let guest = |folder: &PathBuf| {
             let name = folder.file_name()?.to_str()?;
             let is_own = !self.is_of_pve || name.parse::<u32>().is_err();
-            is_own.then(|| container(folder, name, running.contains(&folder.as_path())))
+            is_own.then(|| read_container(folder, name, running.contains(&folder.as_path())))
         };
         Ok(folders.iter().filter_map(guest).collect())
     }
 }
 
-fn container(folder: &Path, name: &str, runs: bool) -> Guest {
-    let group = processes::group_folder(&format!("/lxc.payload.{name}"));
+fn read_container(folder: &Path, name: &str, runs: bool) -> Guest {
+    let group = processes::cgroup_dir(&format!("/lxc.payload.{name}"));
     let (state, word) = match runs {
         false => (State::Stopped, "STOPPED"),
         true if processes::is_frozen(&group) => (State::Paused, "FROZEN"),
@@ -64,7 +67,7 @@ fn container(folder: &Path, name: &str, runs: bool) -> Guest {
             .map(|(key, value)| (key.trim(), value.trim()))
     };
     let starts = pairs().any(|pair| pair == ("lxc.start.auto", "1"));
-    let pid = runs.then(|| processes::first_in(&group)).flatten();
+    let pid = runs.then(|| processes::init_pid(&group)).flatten();
     Guest {
         pid,
         since_ms: pid.and_then(processes::started_ms),
@@ -78,16 +81,19 @@ fn container(folder: &Path, name: &str, runs: bool) -> Guest {
     }
 }
 
-pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+pub(super) async fn power(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
     // Without --nokill, lxc-stop kills after a minute.
-    let (words, taken): (&[&str], _) = match order.action {
-        Action::Start => (&["lxc-start"], Taken::Done),
-        Action::Stop => (&["lxc-stop", "--nokill", "--nowait"], Taken::Begun),
-        Action::Restart => (&["lxc-stop", "--reboot", "--nowait"], Taken::Begun),
-        Action::Kill => (&["lxc-stop", "--kill"], Taken::Done),
-        Action::Pause => (&["lxc-freeze"], Taken::Done),
-        Action::Resume => (&["lxc-unfreeze"], Taken::Done),
+    let (argv, taken): (&[&str], _) = match order.action {
+        Action::Start => (&["lxc-start"], PowerOutcome::Done),
+        Action::Stop => (&["lxc-stop", "--nokill", "--nowait"], PowerOutcome::Begun),
+        Action::Restart => (&["lxc-stop", "--reboot", "--nowait"], PowerOutcome::Begun),
+        Action::Kill => (&["lxc-stop", "--kill"], PowerOutcome::Done),
+        Action::Pause => (&["lxc-freeze"], PowerOutcome::Done),
+        Action::Resume => (&["lxc-unfreeze"], PowerOutcome::Done),
     };
     let which = ["--lxcpath", &site.place.to_string_lossy(), "--name", &order.name];
-    command::run(None, &[words, &which].concat()).await.map(|_| taken)
+    command::run(None, &[argv, &which].concat()).await.map(|_| taken)
 }

@@ -8,15 +8,15 @@ use std::time::{Duration, SystemTime};
 use data_encoding::HEXLOWER;
 use futures_util::{FutureExt as _, StreamExt as _};
 use peerage_model::guests::{
-    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, Order, State, Taken,
-    machine_mark,
+    Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
+    PowerOutcome, State, machine_id_hash,
 };
 use tokio::time::{sleep, timeout};
 use zbus::{MessageStream, OwnedObjectPath, OwnedVariant};
 
-use super::driver::{Driver, Trouble};
-use super::finding::{Site, sign};
-use super::systemd::{Bus, SYSTEMD, trouble};
+use super::discovery::{EngineSite, with_mtime};
+use super::driver::{Driver, EngineError};
+use super::systemd::{Bus, SYSTEMD, bus_error};
 
 const MACHINED: &str = "org.freedesktop.machine1";
 const MANAGER: (&str, &str) = (MACHINED, "/org/freedesktop/machine1");
@@ -25,10 +25,10 @@ const SIGNALS: &str =
 
 /// Directory of the machine images. It is polled, because no signal announces a new image.
 const IMAGES: &str = "/var/lib/machines";
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Polling interval for the systemd job that starts a machine.
-const JOB_EVERY: Duration = Duration::from_millis(100);
+const JOB_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Signals that make systemd in a container reboot and power off (systemd(1)): SIGINT and
 /// SIGRTMIN+4.
@@ -45,7 +45,7 @@ pub(super) struct Machined {
 }
 
 impl Machined {
-    pub(super) fn new(site: &Site) -> Self {
+    pub(super) fn new(site: &EngineSite) -> Self {
         Self {
             socket: site.place.clone(),
             bus: None,
@@ -55,31 +55,35 @@ impl Machined {
         }
     }
 
-    fn bus(&self) -> Result<&Bus, Trouble> {
-        self.bus.as_ref().ok_or_else(|| Trouble::new(Health::Absent, "the bus is not connected"))
+    fn bus(&self) -> Result<&Bus, EngineError> {
+        self.bus
+            .as_ref()
+            .ok_or_else(|| EngineError::new(Health::Absent, "the bus is not connected"))
     }
 }
 
 impl Driver for Machined {
-    async fn connect(&mut self) -> Result<(), Trouble> {
-        self.bus = Some(Bus::at(&self.socket).await?);
+    async fn connect(&mut self) -> Result<(), EngineError> {
+        self.bus = Some(Bus::connect(&self.socket).await?);
         Ok(())
     }
 
-    async fn follow(&mut self) -> Result<(), Trouble> {
+    async fn subscribe(&mut self) -> Result<(), EngineError> {
         self.signals = Some(
-            MessageStream::for_match_rule(SIGNALS, &self.bus()?.0, None).await.map_err(trouble)?,
+            MessageStream::for_match_rule(SIGNALS, &self.bus()?.0, None)
+                .await
+                .map_err(bus_error)?,
         );
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
-        self.images = sign(IMAGES.into()).1;
+    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
+        self.images = with_mtime(IMAGES.into()).1;
         let Self { bus: Some(bus), signals: Some(signals), .. } = self else {
             return Ok(Vec::new());
         };
         while signals.next().now_or_never().flatten().is_some() {}
-        let guests = guests(bus).await?;
+        let guests = list_guests(bus).await?;
         self.has_machines = guests.iter().any(|guest| !guest.state.is_off());
         Ok(guests)
     }
@@ -87,15 +91,15 @@ impl Driver for Machined {
     async fn changed(&mut self) -> bool {
         let Some(signals) = &mut self.signals else { return false };
         loop {
-            match timeout(LOOK_EVERY, signals.next()).await {
+            match timeout(POLL_INTERVAL, signals.next()).await {
                 Ok(signal) => return matches!(signal, Some(Ok(_))),
-                Err(_) if sign(IMAGES.into()).1 != self.images => return true,
+                Err(_) if with_mtime(IMAGES.into()).1 != self.images => return true,
                 Err(_) => {}
             }
         }
     }
 
-    async fn ping(&mut self) -> Result<(), Trouble> {
+    async fn ping(&mut self) -> Result<(), EngineError> {
         if self.has_machines {
             self.bus()?.call(MANAGER, "org.freedesktop.DBus.Peer.Ping", &()).await?;
         }
@@ -108,13 +112,13 @@ impl Driver for Machined {
 }
 
 /// Lists the running machines, and the images that are not running.
-async fn guests(bus: &Bus) -> Result<Vec<Guest>, Trouble> {
-    let answer = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListMachines", &()).await?;
+async fn list_guests(bus: &Bus) -> Result<Vec<Guest>, EngineError> {
+    let reply = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListMachines", &()).await?;
     let machines: Vec<(String, String, String, OwnedObjectPath)> =
-        answer.body().deserialize().map_err(trouble)?;
-    let answer = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListImages", &()).await?;
+        reply.body().deserialize().map_err(bus_error)?;
+    let reply = bus.call(MANAGER, "org.freedesktop.machine1.Manager.ListImages", &()).await?;
     let images: Vec<(String, String, bool, u64, u64, u64, OwnedObjectPath)> =
-        answer.body().deserialize().map_err(trouble)?;
+        reply.body().deserialize().map_err(bus_error)?;
     let images: Vec<&str> =
         images.iter().map(|image| &*image.0).filter(|name| !name.starts_with('.')).collect();
     let mut guests = Vec::new();
@@ -125,14 +129,15 @@ async fn guests(bus: &Bus) -> Result<Vec<Guest>, Trouble> {
     for (name, class, _, object) in own.take(GUESTS_MAX) {
         let all = ("org.freedesktop.machine1.Machine",);
         // A machine may have exited since it was listed.
-        let Ok(answer) = bus
+        let Ok(reply) = bus
             .call((MACHINED, object.as_str()), "org.freedesktop.DBus.Properties.GetAll", &all)
             .await
         else {
             continue;
         };
         let kind = if class == "vm" { Kind::Vm } else { Kind::Container };
-        let guest = machine(name, kind, answer.body().deserialize().map_err(trouble)?);
+        let guest =
+            guest_from_properties(name, kind, reply.body().deserialize().map_err(bus_error)?);
         guests.push(Guest { is_transient: !images.contains(&name.as_str()), ..guest });
     }
     let stopped =
@@ -144,7 +149,11 @@ async fn guests(bus: &Bus) -> Result<Vec<Guest>, Trouble> {
     Ok(guests)
 }
 
-fn machine(name: &str, kind: Kind, mut properties: BTreeMap<String, OwnedVariant>) -> Guest {
+fn guest_from_properties(
+    name: &str,
+    kind: Kind,
+    mut properties: BTreeMap<String, OwnedVariant>,
+) -> Guest {
     fn take<T: TryFrom<OwnedVariant>>(
         properties: &mut BTreeMap<String, OwnedVariant>,
         name: &str,
@@ -165,28 +174,31 @@ fn machine(name: &str, kind: Kind, mut properties: BTreeMap<String, OwnedVariant
         image: take::<String>(&mut properties, "RootDirectory").filter(|root| !root.is_empty()),
         manager: unit.map(|unit| Manager::new(ManagerKind::Systemd, &unit)),
         machine: take::<Vec<u8>>(&mut properties, "Id")
-            .and_then(|id| machine_mark(&HEXLOWER.encode(&id))),
+            .and_then(|id| machine_id_hash(&HEXLOWER.encode(&id))),
         ..Guest::new(Engine::Machined, name, name, kind, state, &word)
     }
 }
 
-pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
-    let bus = Bus::at(&site.place).await?;
+pub(super) async fn power(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
+    let bus = Bus::connect(&site.place).await?;
     let signal = match order.action {
         Action::Start => return start(&bus, &order.name).await,
         Action::Stop => POWER_OFF,
         Action::Restart => REBOOT,
         Action::Kill => KILL,
         Action::Pause | Action::Resume => {
-            return Err(Trouble::failed("machined cannot pause a guest"));
+            return Err(EngineError::failed("machined cannot pause a guest"));
         }
     };
-    let guests = guests(&bus).await?;
+    let guests = list_guests(&bus).await?;
     // A VM's leader process is its hypervisor, which the signal would kill. `.host` is not a guest.
     match guests.iter().find(|guest| guest.name == order.name).map(|guest| guest.kind) {
-        None => return Err(Trouble::failed(format!("there is no machine {}", order.name))),
+        None => return Err(EngineError::failed(format!("there is no machine {}", order.name))),
         Some(Kind::Vm) if signal != KILL => {
-            return Err(Trouble::failed("machined cannot ask a VM to shut down"));
+            return Err(EngineError::failed("machined cannot ask a VM to shut down"));
         }
         Some(_) => {}
     }
@@ -196,28 +208,28 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
         &(&order.name, "leader", signal),
     )
     .await?;
-    Ok(Taken::Begun)
+    Ok(PowerOutcome::Begun)
 }
 
 /// Starts a machine like `machinectl start`.
-async fn start(bus: &Bus, name: &str) -> Result<Taken, Trouble> {
+async fn start(bus: &Bus, name: &str) -> Result<PowerOutcome, EngineError> {
     let unit = format!("systemd-nspawn@{name}.service");
     let manager = (SYSTEMD, "/org/freedesktop/systemd1");
-    let answer =
+    let reply =
         bus.call(manager, "org.freedesktop.systemd1.Manager.StartUnit", &(&unit, "fail")).await?;
-    let job: OwnedObjectPath = answer.body().deserialize().map_err(trouble)?;
+    let job: OwnedObjectPath = reply.body().deserialize().map_err(bus_error)?;
     let state = ("org.freedesktop.systemd1.Job", "State");
     while bus
         .call((SYSTEMD, job.as_str()), "org.freedesktop.DBus.Properties.Get", &state)
         .await
         .is_ok()
     {
-        sleep(JOB_EVERY).await;
+        sleep(JOB_POLL_INTERVAL).await;
     }
     match bus.state_of(&unit).await?.as_str() {
-        "active" => Ok(Taken::Done),
+        "active" => Ok(PowerOutcome::Done),
         state => {
-            Err(Trouble::failed(format!("{unit} is {state}: `journalctl -u {unit}` shows why")))
+            Err(EngineError::failed(format!("{unit} is {state}: `journalctl -u {unit}` shows why")))
         }
     }
 }

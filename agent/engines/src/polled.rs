@@ -7,48 +7,48 @@ use peerage_model::guests::{Guest, Health};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::driver::{Driver, Trouble};
+use super::driver::{Driver, EngineError};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads an engine's guests. May block.
-pub(super) trait Look: Send + 'static {
-    fn look(&mut self) -> Result<Vec<Guest>, Trouble>;
+pub(super) trait GuestScanner: Send + 'static {
+    fn scan(&mut self) -> Result<Vec<Guest>, EngineError>;
 }
 
-/// Adapts a [`Look`] to a driver. A hung file read occupies at most one thread.
-pub(super) struct Polled<L>(Arc<Mutex<L>>);
+/// Adapts a [`GuestScanner`] to a driver. A hung file read occupies at most one thread.
+pub(super) struct PollingDriver<L>(Arc<Mutex<L>>);
 
-impl<L> Polled<L> {
-    pub(super) fn new(look: L) -> Self {
-        Self(Arc::new(Mutex::new(look)))
+impl<L> PollingDriver<L> {
+    pub(super) fn new(scanner: L) -> Self {
+        Self(Arc::new(Mutex::new(scanner)))
     }
 }
 
-impl<L: Look> Driver for Polled<L> {
-    async fn connect(&mut self) -> Result<(), Trouble> {
+impl<L: GuestScanner> Driver for PollingDriver<L> {
+    async fn connect(&mut self) -> Result<(), EngineError> {
         Ok(())
     }
 
-    async fn follow(&mut self) -> Result<(), Trouble> {
+    async fn subscribe(&mut self) -> Result<(), EngineError> {
         Ok(())
     }
 
-    async fn list(&mut self) -> Result<Vec<Guest>, Trouble> {
-        let look = self.0.clone();
-        let looking = spawn_blocking(move || match look.try_lock() {
-            Ok(mut look) => look.look(),
-            Err(_) => Err(Trouble::new(Health::Hung, "its files do not answer")),
+    async fn list(&mut self) -> Result<Vec<Guest>, EngineError> {
+        let scanner = self.0.clone();
+        let looking = spawn_blocking(move || match scanner.try_lock() {
+            Ok(mut scanner) => scanner.scan(),
+            Err(_) => Err(EngineError::new(Health::Hung, "its files do not answer")),
         });
-        looking.await.map_err(Trouble::failed)?
+        looking.await.map_err(EngineError::failed)?
     }
 
     async fn changed(&mut self) -> bool {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         true
     }
 
-    async fn ping(&mut self) -> Result<(), Trouble> {
+    async fn ping(&mut self) -> Result<(), EngineError> {
         Ok(())
     }
 

@@ -11,20 +11,21 @@ use std::time::Duration;
 
 use peerage_model::guests::{Engine, Kind, Network, Source, mac};
 
-use super::finding::entries;
+use super::discovery::sorted_entries;
 
 /// The unit of the times in `/proc`: a hundredth of a second (USER_HZ).
 const TICK: Duration = Duration::from_millis(10);
 
 /// Name prefixes of container cgroups.
-const GROUPS: [&str; 5] = ["docker-", "libpod-", "lxc.payload", "machine-", "systemd-nspawn@"];
+const CGROUP_PREFIXES: [&str; 5] =
+    ["docker-", "libpod-", "lxc.payload", "machine-", "systemd-nspawn@"];
 
 /// Maximum depth to which a container's nested cgroups are read.
 const DEPTH_MAX: usize = 3;
 const PROCESSES_MAX: usize = 256;
 
 /// Name prefixes of the network interfaces that a host creates for guests.
-const FOR_GUESTS: [&str; 12] =
+const GUEST_INTERFACE_PREFIXES: [&str; 12] =
     ["veth", "vnet", "tap", "ve-", "vb-", "docker", "br-", "virbr", "podman", "cni", "fw", "cali"];
 
 /// A guest's resource usage on the host.
@@ -39,10 +40,12 @@ pub struct Usage {
 /// Returns the usage of a VM from its process, or of a container from the cgroup of its init
 /// process.
 pub fn usage_of(pid: u32, kind: Kind) -> Usage {
-    let Some(group) =
-        group(pid).filter(|_| kind == Kind::Container).and_then(|path| own_group(&path))
+    let Some(group) = cgroup_path(pid)
+        .filter(|_| kind == Kind::Container)
+        .and_then(|path| container_cgroup(&path))
     else {
-        let ticks = stat(pid, 14).zip(stat(pid, 15)).map(|(user, system)| user + system);
+        let ticks =
+            stat_field(pid, 14).zip(stat_field(pid, 15)).map(|(user, system)| user + system);
         return Usage {
             cpu: ticks.map(|ticks| TICK.mul_f64(ticks as f64)),
             memory_kib: resident_kib(pid),
@@ -52,15 +55,17 @@ pub fn usage_of(pid: u32, kind: Kind) -> Usage {
     // Exclude reclaimable page cache, as `docker stats` does.
     let counted =
         read("memory.current").and_then(|text| text.trim().parse::<u64>().ok()).map(|bytes| {
-            let cached = read("memory.stat").and_then(|text| number(&text, "inactive_file "));
+            let cached =
+                read("memory.stat").and_then(|text| parse_keyed_number(&text, "inactive_file "));
             bytes.saturating_sub(cached.unwrap_or(0)) / 1024
         });
     Usage {
         cpu: read("cpu.stat")
-            .and_then(|text| number(&text, "usage_usec "))
+            .and_then(|text| parse_keyed_number(&text, "usage_usec "))
             .map(Duration::from_micros),
-        memory_kib: counted
-            .or_else(|| Some(all_in(&group, DEPTH_MAX).into_iter().filter_map(resident_kib).sum())),
+        memory_kib: counted.or_else(|| {
+            Some(pids_in_cgroup(&group, DEPTH_MAX).into_iter().filter_map(resident_kib).sum())
+        }),
     }
 }
 
@@ -84,7 +89,7 @@ pub fn network_of(pid: u32) -> Network {
     for address in its.into_iter().filter(|address| !hosts.contains(address)) {
         match address {
             IpAddr::V6(address) if address.is_unicast_link_local() => {
-                network.macs.extend(mac_in(address))
+                network.macs.extend(mac_from_link_local(address))
             }
             address => network.addresses.push(address),
         }
@@ -111,7 +116,7 @@ impl Neighbours {
     }
 
     /// Returns the IP addresses of these MAC addresses.
-    pub fn behind(&self, macs: &[String]) -> Vec<IpAddr> {
+    pub fn addresses_of(&self, macs: &[String]) -> Vec<IpAddr> {
         macs.iter().filter_map(|mac| self.0.get(mac)).flatten().copied().collect()
     }
 }
@@ -119,7 +124,9 @@ impl Neighbours {
 /// Returns the host's MAC addresses, excluding interfaces created for guests.
 pub fn own_macs() -> Vec<String> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let own = all.filter(|it| !FOR_GUESTS.iter().any(|start| it.interface_name.starts_with(start)));
+    let own = all.filter(|it| {
+        !GUEST_INTERFACE_PREFIXES.iter().any(|start| it.interface_name.starts_with(start))
+    });
     let mut macs: Vec<String> =
         own.filter_map(|it| mac(&it.address?.as_link_addr()?.to_string())).collect();
     macs.sort();
@@ -129,14 +136,14 @@ pub fn own_macs() -> Vec<String> {
 
 /// Counts an engine's running containers by their cgroups. Returns `None` if that is not possible
 /// for this engine.
-pub fn running_by_groups(source: Source) -> Option<u32> {
+pub fn count_running_by_cgroups(source: Source) -> Option<u32> {
     let count = |folder: &str, start: &str, end: &str| {
         let is_id = |id: &str| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_container = |path: &PathBuf| {
             let name = path.file_name().and_then(|name| name.to_str());
             name.and_then(|name| name.strip_prefix(start)?.strip_suffix(end)).is_some_and(is_id)
         };
-        entries(&group_folder(folder)).into_iter().filter(is_container).count() as u32
+        sorted_entries(&cgroup_dir(folder)).into_iter().filter(is_container).count() as u32
     };
     match (source.engine, source.user) {
         (Engine::Docker, _) => {
@@ -157,7 +164,7 @@ pub(super) fn exists(pid: u32) -> bool {
 }
 
 pub(super) fn parent(pid: u32) -> Option<u32> {
-    stat(pid, 4)?.try_into().ok()
+    stat_field(pid, 4)?.try_into().ok()
 }
 
 /// Returns the start time of a process, in Unix milliseconds.
@@ -165,9 +172,9 @@ pub(super) fn started_ms(pid: u32) -> Option<u64> {
     // Cached, because the kernel recomputes the boot time when the clock is set, which would shift
     // every start time.
     static BOOT_S: OnceLock<Option<u64>> = OnceLock::new();
-    let boot_s =
-        (*BOOT_S.get_or_init(|| number(&fs::read_to_string("/proc/stat").ok()?, "btime ")))?;
-    Some(boot_s * 1000 + stat(pid, 22)? * TICK.as_millis() as u64)
+    let boot_s = (*BOOT_S
+        .get_or_init(|| parse_keyed_number(&fs::read_to_string("/proc/stat").ok()?, "btime ")))?;
+    Some(boot_s * 1000 + stat_field(pid, 22)? * TICK.as_millis() as u64)
 }
 
 /// Returns whether a process is stopped by a signal.
@@ -183,13 +190,13 @@ pub(super) fn is_in_container(pid: u32) -> bool {
 }
 
 /// Returns the path of a process in the unified cgroup hierarchy.
-pub(super) fn group(pid: u32) -> Option<String> {
+pub(super) fn cgroup_path(pid: u32) -> Option<String> {
     let all = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     all.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
 }
 
 /// Returns the directory of the cgroup with this path.
-pub(super) fn group_folder(path: &str) -> PathBuf {
+pub(super) fn cgroup_dir(path: &str) -> PathBuf {
     static ROOT: OnceLock<&str> = OnceLock::new();
     let hybrid = "/sys/fs/cgroup/unified";
     let root =
@@ -203,39 +210,39 @@ pub(super) fn is_frozen(group: &Path) -> bool {
 
 /// Returns the init process of the container in this cgroup. systemd moves itself into
 /// `init.scope`.
-pub(super) fn first_in(group: &Path) -> Option<u32> {
+pub(super) fn init_pid(group: &Path) -> Option<u32> {
     let oldest = |folder: &str| {
-        let all = all_in(&group.join(folder), 0).into_iter().take(16);
-        all.min_by_key(|pid| (stat(*pid, 22).unwrap_or(u64::MAX), *pid))
+        let all = pids_in_cgroup(&group.join(folder), 0).into_iter().take(16);
+        all.min_by_key(|pid| (stat_field(*pid, 22).unwrap_or(u64::MAX), *pid))
     };
     ["init.scope", "ns/init.scope", "", "ns"].into_iter().find_map(oldest)
 }
 
 /// Returns a container's top-level cgroup, given the cgroup path of one of its processes.
-fn own_group(path: &str) -> Option<PathBuf> {
+fn container_cgroup(path: &str) -> Option<PathBuf> {
     let parts: Vec<&str> = path.split('/').collect();
     let is_its = |pair: &[&str]| {
-        GROUPS.iter().any(|start| pair[1].starts_with(start))
+        CGROUP_PREFIXES.iter().any(|start| pair[1].starts_with(start))
             || ["docker", "lxc"].contains(&pair[0])
     };
     let at = parts.windows(2).position(is_its)?;
-    Some(group_folder(&parts[..at + 2].join("/")))
+    Some(cgroup_dir(&parts[..at + 2].join("/")))
 }
 
-fn all_in(group: &Path, depth: usize) -> Vec<u32> {
+fn pids_in_cgroup(group: &Path, depth: usize) -> Vec<u32> {
     let own = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
     let own = own.lines().filter_map(|line| line.parse().ok());
     let below =
         (depth > 0).then(|| fs::read_dir(group).ok()).flatten().into_iter().flatten().flatten();
     let below = below.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    own.chain(below.flat_map(|entry| all_in(&entry.path(), depth - 1)))
+    own.chain(below.flat_map(|entry| pids_in_cgroup(&entry.path(), depth - 1)))
         .take(PROCESSES_MAX)
         .collect()
 }
 
 /// Reads a field of `/proc/PID/stat` by its number in proc_pid_stat(5). The process name may
 /// contain spaces.
-fn stat(pid: u32, field: usize) -> Option<u64> {
+fn stat_field(pid: u32, field: usize) -> Option<u64> {
     let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     line.rsplit_once(") ")?.1.split(' ').nth(field - 3)?.parse().ok()
 }
@@ -245,16 +252,16 @@ fn status(pid: u32) -> String {
 }
 
 fn resident_kib(pid: u32) -> Option<u64> {
-    number(&status(pid), "VmRSS:")
+    parse_keyed_number(&status(pid), "VmRSS:")
 }
 
 /// Parses the number on the line that begins with `start`.
-fn number(text: &str, start: &str) -> Option<u64> {
+fn parse_keyed_number(text: &str, start: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(start))?.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns the MAC address from which a link-local address was derived (RFC 4291, appendix A).
-fn mac_in(address: Ipv6Addr) -> Option<String> {
+fn mac_from_link_local(address: Ipv6Addr) -> Option<String> {
     let [.., a, b, c, 0xff, 0xfe, d, e, f] = address.octets() else { return None };
     Some([a ^ 2, b, c, d, e, f].map(|byte| format!("{byte:02x}")).join(":"))
 }
@@ -264,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_of_a_container_is_found_however_deep_its_process_is() {
+    fn container_cgroup_is_found_at_any_depth() {
         for (path, own) in [
             ("/system.slice/docker-ab.scope", Some("/system.slice/docker-ab.scope")),
             (
@@ -275,17 +282,17 @@ mod tests {
             ("/lxc/101/ns/init.scope", Some("/lxc/101")),
             ("/system.slice/libvirtd.service", None),
         ] {
-            assert_eq!(own_group(path), own.map(group_folder), "{path}");
+            assert_eq!(container_cgroup(path), own.map(cgroup_dir), "{path}");
         }
     }
 
     #[test]
-    fn a_process_tells_its_usage_and_has_no_network_of_its_own() {
+    fn host_process_has_usage_but_no_own_network() {
         let usage = usage_of(std::process::id(), Kind::Vm);
         assert!(usage.cpu.is_some() && usage.memory_kib > Some(1000), "{usage:?}");
         assert_eq!(network_of(std::process::id()), Network::default());
         assert_eq!(
-            mac_in("fe80::5054:ff:fe12:3456".parse().unwrap()).unwrap(),
+            mac_from_link_local("fe80::5054:ff:fe12:3456".parse().unwrap()).unwrap(),
             "52:54:00:12:34:56"
         );
     }

@@ -6,15 +6,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use peerage_model::guests::{
-    Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, Order, State, Taken, mac,
-    machine_mark,
+    Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
+    mac, machine_id_hash,
 };
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
-use super::driver::Trouble;
-use super::finding::Site;
-use super::polled::Look;
+use super::discovery::EngineSite;
+use super::driver::EngineError;
+use super::polled::GuestScanner;
 use super::{command, processes};
 
 pub(super) struct Pve {
@@ -25,13 +25,13 @@ pub(super) struct Pve {
 
 /// The file `.vmlist`.
 #[derive(Deserialize)]
-struct List {
+struct VmList {
     #[serde(default)]
-    ids: BTreeMap<String, Entry>,
+    ids: BTreeMap<String, VmListEntry>,
 }
 
 #[derive(Deserialize)]
-struct Entry {
+struct VmListEntry {
     node: String,
     r#type: String,
     #[serde(default)]
@@ -39,32 +39,32 @@ struct Entry {
 }
 
 impl Pve {
-    pub(super) fn new(site: &Site) -> Self {
+    pub(super) fn new(site: &EngineSite) -> Self {
         Self { folder: site.place.clone(), configs: BTreeMap::new() }
     }
 
-    fn read(&self, file: &str) -> Result<String, Trouble> {
+    fn read(&self, file: &str) -> Result<String, EngineError> {
         let path = self.folder.join(file);
-        let bytes = fs::read(&path).map_err(|error| Trouble::at(&path, &error))?;
+        let bytes = fs::read(&path).map_err(|error| EngineError::from_io(&path, &error))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Returns the guests on this host, by id.
-    fn own(&self) -> Result<BTreeMap<String, Entry>, Trouble> {
-        let List { mut ids } = serde_json::from_str(&self.read(".vmlist")?)
-            .map_err(|error| Trouble::failed(format!(".vmlist cannot be parsed: {error}")))?;
+    fn local_guests(&self) -> Result<BTreeMap<String, VmListEntry>, EngineError> {
+        let VmList { mut ids } = serde_json::from_str(&self.read(".vmlist")?)
+            .map_err(|error| EngineError::failed(format!(".vmlist cannot be parsed: {error}")))?;
         let link = self.folder.join("local");
-        let local = fs::read_link(&link).map_err(|error| Trouble::at(&link, &error))?;
+        let local = fs::read_link(&link).map_err(|error| EngineError::from_io(&link, &error))?;
         ids.retain(|id, entry| local.ends_with(&entry.node) && id.parse::<u32>().is_ok());
         Ok(ids)
     }
 }
 
-impl Look for Pve {
-    fn look(&mut self) -> Result<Vec<Guest>, Trouble> {
-        let own = self.own()?;
+impl GuestScanner for Pve {
+    fn scan(&mut self) -> Result<Vec<Guest>, EngineError> {
+        let own = self.local_guests()?;
         let (rrd, ha) = (self.read(".rrd")?, self.read("ha/resources.cfg").unwrap_or_default());
-        let words: BTreeMap<&str, &str> = rrd.lines().filter_map(status).collect();
+        let words: BTreeMap<&str, &str> = rrd.lines().filter_map(parse_rrd_status).collect();
         self.configs
             .retain(|id, (version, _)| own.get(id).is_some_and(|entry| entry.version == *version));
         let mut guests = Vec::new();
@@ -80,7 +80,7 @@ impl Look for Pve {
             }
             let is_ha =
                 ha.lines().any(|line| line.split_once(':').is_some_and(|(_, it)| it.trim() == id));
-            guests.extend(guest(
+            guests.extend(parse_guest(
                 &id,
                 kind,
                 words.get(&*id).unwrap_or(&"unknown"),
@@ -94,14 +94,14 @@ impl Look for Pve {
 
 /// Parses the id and the status from a line of `.rrd`, such as
 /// `pve2.3-vm/100:UPTIME:NAME:STATUS:…`.
-fn status(line: &str) -> Option<(&str, &str)> {
+fn parse_rrd_status(line: &str) -> Option<(&str, &str)> {
     let mut fields =
         line.split_once('/').filter(|(series, _)| series.contains("-vm"))?.1.split(':');
     Some((fields.next()?, fields.nth(2)?))
 }
 
 /// Builds a guest from its configuration. Returns `None` for a template.
-fn guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<Guest> {
+fn parse_guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<Guest> {
     // Stop at the first snapshot section.
     let pairs = || {
         config
@@ -127,7 +127,7 @@ fn guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<
         Kind::Vm => fs::read_to_string(Path::new("/run/qemu-server").join(format!("{id}.pid")))
             .ok()
             .and_then(|pid| pid.trim().parse().ok()),
-        Kind::Container => processes::first_in(&processes::group_folder(&format!("/lxc/{id}"))),
+        Kind::Container => processes::init_pid(&processes::cgroup_dir(&format!("/lxc/{id}"))),
     };
     let manager = match value("onboot") {
         _ if is_ha => Some(Manager::new(ManagerKind::Ha, "")),
@@ -146,7 +146,7 @@ fn guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<
         tags: tags.map(str::to_owned).collect(),
         machine: options(value("smbios1").unwrap_or_default())
             .iter()
-            .find_map(|it| machine_mark(it)),
+            .find_map(|it| machine_id_hash(it)),
         ..Guest::new(
             Engine::Pve,
             id,
@@ -158,12 +158,15 @@ fn guest(id: &str, kind: Kind, word: &str, config: &str, is_ha: bool) -> Option<
     })
 }
 
-pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> {
+pub(super) async fn power(
+    site: &EngineSite,
+    order: &PowerOrder,
+) -> Result<PowerOutcome, EngineError> {
     let pve = Pve::new(site);
-    let own = spawn_blocking(move || pve.own()).await.map_err(Trouble::failed)??;
+    let own = spawn_blocking(move || pve.local_guests()).await.map_err(EngineError::failed)??;
     let entry = own
         .get(&order.id)
-        .ok_or_else(|| Trouble::failed(format!("this host has no guest {}", order.id)))?;
+        .ok_or_else(|| EngineError::failed(format!("this host has no guest {}", order.id)))?;
     let (id, seconds) = (order.id.as_str(), order.deadline().as_secs().to_string());
     let words: &[&str] = match order.action {
         Action::Start => &["start", id],
@@ -176,5 +179,5 @@ pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, Trouble> 
     command::run(None, &[&[if entry.r#type == "lxc" { "pct" } else { "qm" }], words].concat())
         .await?;
     // `.rrd` lags by ten seconds, and for an HA-managed guest the command only records a request.
-    Ok(if order.action == Action::Restart { Taken::Done } else { Taken::Begun })
+    Ok(if order.action == Action::Restart { PowerOutcome::Done } else { PowerOutcome::Begun })
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use peerage_model::guests::{Engine, GUESTS_MAX, Guest, Kind, State, mac, machine_mark};
+use peerage_model::guests::{Engine, GUESTS_MAX, Guest, Kind, State, mac, machine_id_hash};
 
-use super::driver::Trouble;
-use super::polled::Look;
+use super::driver::EngineError;
+use super::polled::GuestScanner;
 use super::processes;
 
 /// Command-line substrings that mark a QEMU as managed by an engine.
-const CLAIMED: [&str; 5] = [
+const MANAGED_MARKERS: [&str; 5] = [
     "/var/lib/libvirt/qemu/",
     "/run/qemu-server/",
     "/log/incus/",
@@ -21,9 +21,9 @@ const CLAIMED: [&str; 5] = [
 ];
 
 /// Number of scans in which a new process is inspected. After that it is inspected once every
-/// [`LOOKS_BETWEEN`] scans, because it may become a QEMU through `exec`.
-const LOOKS_AT_FIRST: u32 = 3;
-const LOOKS_BETWEEN: u32 = 60;
+/// [`RESCAN_INTERVAL`] scans, because it may become a QEMU through `exec`.
+const INITIAL_SCANS: u32 = 3;
+const RESCAN_INTERVAL: u32 = 60;
 
 #[derive(Default)]
 pub(super) struct Qemu {
@@ -31,19 +31,20 @@ pub(super) struct Qemu {
     processes: BTreeMap<u32, (u32, Option<Guest>)>,
 }
 
-impl Look for Qemu {
-    fn look(&mut self) -> Result<Vec<Guest>, Trouble> {
-        let all = fs::read_dir("/proc").map_err(|error| Trouble::at(Path::new("/proc"), &error))?;
+impl GuestScanner for Qemu {
+    fn scan(&mut self) -> Result<Vec<Guest>, EngineError> {
+        let all = fs::read_dir("/proc")
+            .map_err(|error| EngineError::from_io(Path::new("/proc"), &error))?;
         let mut before = std::mem::take(&mut self.processes);
         for pid in all.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
-            let (looks, mut guest) = before.remove(&pid).unwrap_or_default();
-            if looks < LOOKS_AT_FIRST
+            let (scans, mut guest) = before.remove(&pid).unwrap_or_default();
+            if scans < INITIAL_SCANS
                 || guest.is_some()
-                || looks.wrapping_add(pid).is_multiple_of(LOOKS_BETWEEN)
+                || scans.wrapping_add(pid).is_multiple_of(RESCAN_INTERVAL)
             {
-                guest = read(pid);
+                guest = read_guest(pid);
             }
-            self.processes.insert(pid, (looks.wrapping_add(1), guest));
+            self.processes.insert(pid, (scans.wrapping_add(1), guest));
         }
         Ok(self
             .processes
@@ -54,7 +55,7 @@ impl Look for Qemu {
     }
 }
 
-fn read(pid: u32) -> Option<Guest> {
+fn read_guest(pid: u32) -> Option<Guest> {
     // Check the name first: reading the command line can hang if the process is blocked on disk
     // I/O.
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
@@ -66,7 +67,7 @@ fn read(pid: u32) -> Option<Guest> {
         return None;
     }
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let guest = guest(pid, &String::from_utf8_lossy(&line))?;
+    let guest = parse_cmdline(pid, &String::from_utf8_lossy(&line))?;
     let (state, word) = if processes::is_stopped(pid) {
         (State::Paused, "stopped by a signal")
     } else {
@@ -75,13 +76,13 @@ fn read(pid: u32) -> Option<Guest> {
     Some(Guest { since_ms: processes::started_ms(pid), state, word: word.to_owned(), ..guest })
 }
 
-fn guest(pid: u32, line: &str) -> Option<Guest> {
-    let words: Vec<&str> = line.split('\0').collect();
-    let value = |option: &str| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
-    let options = || words.iter().flat_map(|word| word.split(','));
+fn parse_cmdline(pid: u32, line: &str) -> Option<Guest> {
+    let args: Vec<&str> = line.split('\0').collect();
+    let value = |option: &str| args.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
+    let options = || args.iter().flat_map(|word| word.split(','));
     // libvirt starts a QEMU without a machine to probe its capabilities.
     let is_probe = value("-machine").is_some_and(|machine| machine.starts_with("none"));
-    if line.is_empty() || is_probe || CLAIMED.iter().any(|sign| line.contains(sign)) {
+    if line.is_empty() || is_probe || MANAGED_MARKERS.iter().any(|sign| line.contains(sign)) {
         return None;
     }
     let name = value("-name")
@@ -96,7 +97,7 @@ fn guest(pid: u32, line: &str) -> Option<Guest> {
             .find_map(|option| option.strip_prefix("file="))
             .or(value("-hda"))
             .map(str::to_owned),
-        machine: machine_mark(&id),
+        machine: machine_id_hash(&id),
         ..Guest::new(Engine::Qemu, &id, &name, Kind::Vm, State::Running, "running")
     })
 }

@@ -10,7 +10,7 @@ use peerage_model::guests::Health;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use super::driver::Trouble;
+use super::driver::EngineError;
 
 const PROGRAM: u32 = 0x2000_8086;
 const HEADER_BYTES: usize = 28;
@@ -27,9 +27,9 @@ const DENIED: [u32; 5] = [29, 45, 79, 88, 94];
 
 /// An encoder for the arguments of a call.
 #[derive(Default)]
-pub(super) struct Writer(Vec<u8>);
+pub(super) struct XdrWriter(Vec<u8>);
 
-impl Writer {
+impl XdrWriter {
     pub(super) fn number(mut self, number: u32) -> Self {
         self.0.extend(number.to_be_bytes());
         self
@@ -47,27 +47,27 @@ impl Writer {
 }
 
 /// A decoder for the result of a call.
-pub(super) struct Reader(Bytes);
+pub(super) struct XdrReader(Bytes);
 
-impl Reader {
-    pub(super) fn number(&mut self) -> Result<u32, Trouble> {
+impl XdrReader {
+    pub(super) fn number(&mut self) -> Result<u32, EngineError> {
         Ok(self.fixed(4)?.get_u32())
     }
 
-    pub(super) fn fixed(&mut self, length: usize) -> Result<Bytes, Trouble> {
+    pub(super) fn fixed(&mut self, length: usize) -> Result<Bytes, EngineError> {
         let padded = length.checked_next_multiple_of(4).filter(|padded| *padded <= self.0.len());
-        let padded = padded.ok_or_else(|| Trouble::failed("its response is truncated"))?;
+        let padded = padded.ok_or_else(|| EngineError::failed("its response is truncated"))?;
         Ok(self.0.split_to(padded).split_to(length))
     }
 
-    pub(super) fn text(&mut self) -> Result<String, Trouble> {
+    pub(super) fn text(&mut self) -> Result<String, EngineError> {
         let length = self.number()? as usize;
         Ok(String::from_utf8_lossy(&self.fixed(length)?).into_owned())
     }
 }
 
 /// An RPC connection to libvirt.
-pub(super) struct Rpc {
+pub(super) struct LibvirtRpc {
     stream: UnixStream,
     buffer: BytesMut,
     serial: u32,
@@ -75,10 +75,11 @@ pub(super) struct Rpc {
     pub(super) has_event: bool,
 }
 
-impl Rpc {
-    pub(super) async fn at(socket: &Path) -> Result<Self, Trouble> {
-        let stream =
-            UnixStream::connect(socket).await.map_err(|error| Trouble::at(socket, &error))?;
+impl LibvirtRpc {
+    pub(super) async fn connect(socket: &Path) -> Result<Self, EngineError> {
+        let stream = UnixStream::connect(socket)
+            .await
+            .map_err(|error| EngineError::from_io(socket, &error))?;
         Ok(Self { stream, buffer: BytesMut::new(), serial: 0, has_event: false })
     }
 
@@ -89,15 +90,15 @@ impl Rpc {
     pub(super) async fn call(
         &mut self,
         procedure: u32,
-        arguments: Writer,
-    ) -> Result<Result<Reader, Trouble>, Trouble> {
+        arguments: XdrWriter,
+    ) -> Result<Result<XdrReader, EngineError>, EngineError> {
         self.serial = self.serial.wrapping_add(1);
         let length = (HEADER_BYTES + arguments.0.len()) as u32;
         let header = [length, PROGRAM, 1, procedure, 0, self.serial, 0].into_iter();
-        let packet = header.fold(Writer::default(), Writer::number).fixed(&arguments.0);
-        self.stream.write_all(&packet.0).await.map_err(|_| hung_up())?;
+        let packet = header.fold(XdrWriter::default(), XdrWriter::number).fixed(&arguments.0);
+        self.stream.write_all(&packet.0).await.map_err(|_| closed_error())?;
         loop {
-            let (kind, serial, status, mut body) = self.packet().await?;
+            let (kind, serial, status, mut body) = self.read_packet().await?;
             self.has_event |= kind == MESSAGE;
             if (kind, serial) != (REPLY, self.serial) {
                 continue;
@@ -105,26 +106,28 @@ impl Rpc {
             if status == 0 {
                 return Ok(Ok(body));
             }
-            let (code, _part, has_words) = (body.number()?, body.number()?, body.number()? != 0);
-            let words = if has_words { body.text()? } else { format!("error {code}") };
+            let (code, _part, has_message) = (body.number()?, body.number()?, body.number()? != 0);
+            let message = if has_message { body.text()? } else { format!("error {code}") };
             let health = if DENIED.contains(&code) { Health::Denied } else { Health::Failed };
-            return Ok(Err(Trouble::new(health, words)));
+            return Ok(Err(EngineError::new(health, message)));
         }
     }
 
     /// Waits for an event. Returns `false` if the connection has ended. Cancel-safe.
-    pub(super) async fn event(&mut self) -> bool {
-        self.has_event || self.packet().await.is_ok()
+    pub(super) async fn wait_for_event(&mut self) -> bool {
+        self.has_event || self.read_packet().await.is_ok()
     }
 
     /// Reads the next packet and returns its type, serial, status and body.
-    async fn packet(&mut self) -> Result<(u32, u32, u32, Reader), Trouble> {
+    async fn read_packet(&mut self) -> Result<(u32, u32, u32, XdrReader), EngineError> {
         loop {
             if let Some(length) =
                 self.buffer.first_chunk().map(|word| u32::from_be_bytes(*word) as usize)
             {
                 if !(HEADER_BYTES..=PACKET_BYTES_MAX).contains(&length) {
-                    return Err(Trouble::failed(format!("it sends a packet of {length} bytes")));
+                    return Err(EngineError::failed(format!(
+                        "it sends a packet of {length} bytes"
+                    )));
                 }
                 if self.buffer.len() >= length {
                     let mut packet = self.buffer.split_to(length).freeze();
@@ -133,18 +136,18 @@ impl Rpc {
                         packet.get_u32(),
                         packet.get_u32(),
                         packet.get_u32(),
-                        Reader(packet),
+                        XdrReader(packet),
                     ));
                 }
             }
             self.buffer.reserve(4096);
             if self.stream.read_buf(&mut self.buffer).await.unwrap_or(0) == 0 {
-                return Err(hung_up());
+                return Err(closed_error());
             }
         }
     }
 }
 
-fn hung_up() -> Trouble {
-    Trouble::new(Health::Absent, "it closed the connection without a response")
+fn closed_error() -> EngineError {
+    EngineError::new(Health::Absent, "it closed the connection without a response")
 }

@@ -1,6 +1,6 @@
 //! The five files of a certificate: the four that certbot writes, and the one that HAProxy reads.
 
-use peerage_model::hands::{CertFiles, NewFile};
+use peerage_model::helper::{CertFiles, NewFile};
 use rustls::InconsistentKeys::KeyMismatch;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
@@ -22,7 +22,7 @@ const END: &str = "-----END CERTIFICATE-----";
 /// # Errors
 /// If the request is invalid, or the key does not match the leaf certificate. The message never
 /// quotes the key.
-pub(super) fn files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
+pub(super) fn build_files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
     cert.check()?;
     let (key, full) = (format!("{}\n", cert.key.trim()), format!("{}\n", cert.chain.trim()));
     let (leaf, issuers) = full.split_once(END).ok_or("the chain has no certificate")?;
@@ -49,7 +49,8 @@ fn check_pair(key: &str, chain: &str) -> Result<(), &'static str> {
     if chain.contains("PRIVATE KEY") {
         return Err("the chain holds a private key, and all users may read the chain");
     }
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "the key is not valid PEM")?;
+    let key =
+        PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "the key is not valid PEM")?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.map_err(|_| "the chain is not valid PEM")?;
     match CertifiedKey::from_der(chain, key, &default_provider()) {

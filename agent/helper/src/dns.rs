@@ -5,18 +5,18 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use peerage_model::hands::DnsChange;
+use peerage_model::helper::DnsChange;
 use serde::Deserialize;
 use tracing::info;
 
-use super::running::{Command, With, run};
+use super::exec::{Command, RunOptions, run};
 
 /// The script that loads an acme.sh DNS provider.
 const DNSAPI: &str = include_str!("dnsapi.sh");
 
 /// Environment variables that would let settings choose the code that root runs. This denylist
 /// catches mistakes; it cannot be complete.
-const LOADERS: [&str; 12] = [
+const DENIED_VARIABLES: [&str; 12] = [
     "BASH_ENV",
     "ENV",
     "HOME",
@@ -34,9 +34,9 @@ const LOADERS: [&str; 12] = [
 /// A `[dns.NAME]` table of the allowlist.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Hook {
+pub(super) struct DnsHook {
     #[serde(default)]
-    style: Style,
+    style: HookStyle,
     run: Vec<String>,
     /// For certbot: the command that removes a value.
     cleanup: Option<Vec<String>>,
@@ -51,7 +51,7 @@ pub(super) struct Hook {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Style {
+enum HookStyle {
     #[default]
     Peerage,
     Lego,
@@ -62,7 +62,7 @@ enum Style {
     AcmeSh,
 }
 
-impl Hook {
+impl DnsHook {
     /// Returns the hook's commands as configured.
     pub(super) fn commands(&self) -> impl Iterator<Item = Command> {
         let all = [&self.run].into_iter().chain(&self.cleanup);
@@ -70,16 +70,16 @@ impl Hook {
     }
 
     /// Returns the table's validation error, if any, phrased to follow "it".
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         if let Some(name) = self.variables.iter().find(|name| !is_settable(name)) {
             return Some(format!("lists {name:?}, which is no variable that settings may set"));
         }
         let are_paths = self.run.iter().chain(&self.library).all(|file| file.starts_with('/'));
-        let fault = if self.cleanup.is_some() && self.style != Style::Certbot {
+        let fault = if self.cleanup.is_some() && self.style != HookStyle::Certbot {
             "has `cleanup`, which only the style certbot takes"
-        } else if self.library.is_some() && self.style != Style::AcmeSh {
+        } else if self.library.is_some() && self.style != HookStyle::AcmeSh {
             "has `library`, which only the style acme.sh takes"
-        } else if self.style == Style::AcmeSh && !(self.run.len() == 1 && are_paths) {
+        } else if self.style == HookStyle::AcmeSh && !(self.run.len() == 1 && are_paths) {
             "must name one file of dnsapi in `run`, and all files by their whole paths"
         } else {
             return None;
@@ -92,11 +92,11 @@ impl Hook {
     /// # Errors
     /// If the change is invalid or sets a variable that is not allowlisted, or if the hook fails or
     /// times out.
-    pub(super) async fn change(&self, change: &DnsChange) -> Result<bool, String> {
+    pub(super) async fn apply(&self, change: &DnsChange) -> Result<bool, String> {
         change.check()?;
         let name = format!("dns.{}", change.hook);
         if let Some(variable) = change.environment.keys().find(|it| !self.variables.contains(it)) {
-            let variable = if is_name(variable) { variable } else { "with such a name" };
+            let variable = if is_variable_name(variable) { variable } else { "with such a name" };
             return Err(format!(
                 "this node allows no variable {variable:.64} in the plugin's data: root can list it in `variables` of [{name}]"
             ));
@@ -106,13 +106,13 @@ impl Hook {
             tempfile::Builder::new().prefix("peerage-dns-").permissions(private).tempdir();
         let scratch =
             scratch.map_err(|error| format!("{name} has no temporary directory: {error}"))?;
-        let Some(words) = self.words(change, scratch.path()) else { return Ok(false) };
+        let Some(argv) = self.command_line(change, scratch.path()) else { return Ok(false) };
         let has_secrets = !change.environment.is_empty();
         let environment = self.environment(change);
-        let with = With { environment: &environment, has_secrets, ..With::default() };
+        let with = RunOptions { environment: &environment, has_secrets, ..RunOptions::default() };
         let hidden =
             if has_secrets { "; its output is hidden, since it was given secrets" } else { "" };
-        let command = Command { run: words, timeout: self.timeout };
+        let command = Command { run: argv, timeout: self.timeout };
         run(&name, &command, with).await.map_err(|why| why + hidden)?;
         let done = if change.is_added { "added" } else { "removed" };
         info!("{name} {done} a value of {}", change.fqdn);
@@ -120,21 +120,21 @@ impl Hook {
     }
 
     /// Builds the command line. Returns `None` if the hook has no command for this change.
-    fn words(&self, change: &DnsChange, scratch: &Path) -> Option<Vec<String>> {
+    fn command_line(&self, change: &DnsChange, scratch: &Path) -> Option<Vec<String>> {
         let DnsChange { fqdn, token, value, is_added, .. } = change;
         let verb = |add: &'static str, remove: &'static str| if *is_added { add } else { remove };
-        let owned = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
+        let owned = |argv: &[&str]| argv.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
         let with = |arguments: &[&str]| [self.run.clone(), owned(arguments)].concat();
         Some(match self.style {
-            Style::Peerage => with(&[verb("add", "remove"), fqdn, value]),
-            Style::Lego => with(&[verb("present", "cleanup"), &format!("{fqdn}."), value]),
-            Style::Certbot if *is_added => self.run.clone(),
-            Style::Certbot => self.cleanup.clone()?,
-            Style::Dehydrated => {
+            HookStyle::Peerage => with(&[verb("add", "remove"), fqdn, value]),
+            HookStyle::Lego => with(&[verb("present", "cleanup"), &format!("{fqdn}."), value]),
+            HookStyle::Certbot if *is_added => self.run.clone(),
+            HookStyle::Certbot => self.cleanup.clone()?,
+            HookStyle::Dehydrated => {
                 with(&[verb("deploy_challenge", "clean_challenge"), domain(change), token, value])
             }
-            Style::ModMd => with(&[verb("setup", "teardown"), domain(change), value]),
-            Style::AcmeSh => {
+            HookStyle::ModMd => with(&[verb("setup", "teardown"), domain(change), value]),
+            HookStyle::AcmeSh => {
                 let library = self.library.as_deref().unwrap_or_default();
                 // acme.sh's installer prefers bash too, and some providers need it.
                 let shell = if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" };
@@ -154,7 +154,7 @@ impl Hook {
             ("CERTBOT_VALIDATION", change.value.as_str()),
             ("CERTBOT_REMAINING_CHALLENGES", "0"),
         ];
-        data.chain(certbot.into_iter().filter(|_| self.style == Style::Certbot)).collect()
+        data.chain(certbot.into_iter().filter(|_| self.style == HookStyle::Certbot)).collect()
     }
 }
 
@@ -166,10 +166,12 @@ fn domain(change: &DnsChange) -> &str {
 }
 
 fn is_settable(variable: &str) -> bool {
-    is_name(variable) && !LOADERS.contains(&variable) && !variable.starts_with("LD_")
+    is_variable_name(variable)
+        && !DENIED_VARIABLES.contains(&variable)
+        && !variable.starts_with("LD_")
 }
 
-fn is_name(variable: &str) -> bool {
+fn is_variable_name(variable: &str) -> bool {
     variable.starts_with(|c: char| !c.is_ascii_digit())
         && variable.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use peerage_engines::{self as engines, Site};
-use peerage_model::guests::{Engine, Health, Order, Report, Source, Taken};
-use peerage_model::hands::Answer;
+use peerage_engines::{self as engines, EngineSite};
+use peerage_model::guests::{Engine, Health, PowerOrder, PowerOutcome, Report, Source};
+use peerage_model::helper::HelperResponse;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -18,12 +18,12 @@ use tokio::time::timeout;
 use tracing::info;
 
 /// Extra time allowed for the engine beyond the guest's own deadline.
-const LATE_MAX: Duration = Duration::from_secs(30);
+const DEADLINE_GRACE: Duration = Duration::from_secs(30);
 
 /// The `[guests]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Engines {
+pub(super) struct AllowedEngines {
     /// The engines whose guests may be listed.
     list: Vec<Engine>,
     /// The engines whose guests may be started and stopped, and listed.
@@ -34,17 +34,20 @@ pub(super) struct Engines {
 
 /// The kind of access to an engine that the agent requests.
 #[derive(Clone, Copy)]
-pub(super) enum Wish {
+pub(super) enum EngineAccess {
     List,
     Power,
 }
 
-impl Engines {
+impl AllowedEngines {
     /// Returns the table's validation error, if any.
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         let mut named = self.list.iter().chain(&self.power).chain(self.at.keys());
         named.any(|engine| *engine == Engine::Other).then(|| {
-            format!("names an engine that is none of {}", Engine::ALL.map(Engine::word).join(", "))
+            format!(
+                "names an engine that is none of {}",
+                Engine::ALL.map(Engine::as_str).join(", ")
+            )
         })
     }
 
@@ -55,15 +58,17 @@ impl Engines {
     /// A message that says how to allow the access in `file`.
     pub(super) fn site(
         &self,
-        wish: Wish,
+        access: EngineAccess,
         source: Source,
         place: Option<&Path>,
         file: &Path,
-    ) -> Result<Site, String> {
+    ) -> Result<EngineSite, String> {
         let (engine, file) = (source.engine, file.display());
-        let (is_listed, key) = match wish {
-            Wish::List => (self.list.contains(&engine) || self.power.contains(&engine), "list"),
-            Wish::Power => (self.power.contains(&engine), "power"),
+        let (is_listed, key) = match access {
+            EngineAccess::List => {
+                (self.list.contains(&engine) || self.power.contains(&engine), "list")
+            }
+            EngineAccess::Power => (self.power.contains(&engine), "power"),
         };
         if !is_listed {
             return Err(format!(
@@ -71,11 +76,10 @@ impl Engines {
             ));
         }
         match place {
-            None => {
-                Site::usual(source).ok_or_else(|| format!("root finds no {source} on this host"))
-            }
+            None => EngineSite::detect(source)
+                .ok_or_else(|| format!("root finds no {source} on this host")),
             Some(place) if self.at.get(&engine).is_some_and(|at| at == place) => {
-                Ok(Site::at(source, place.to_owned()))
+                Ok(EngineSite::configured(source, place.to_owned()))
             }
             Some(place) => {
                 Err(format!("root allows it with `{engine} = {place:?}` in [guests.at] of {file}"))
@@ -86,23 +90,23 @@ impl Engines {
 
 /// Sends the response and then streams reports, until the agent disconnects or `is_allowed` returns
 /// false.
-pub(super) async fn report<F: Future<Output = bool>>(
-    site: &Site,
+pub(super) async fn stream_reports<F: Future<Output = bool>>(
+    site: &EngineSite,
     stream: &mut UnixStream,
     is_allowed: impl Fn() -> F,
 ) {
     info!("lists the guests of {} for the agent", site.source);
     let ((sender, mut reports), (mut from, mut to)) = (mpsc::channel(1), stream.split());
     let watching = async move {
-        if let Some(trouble) = engines::watch(site, &sender).await {
-            let _ = sender.send(Report::Trouble { health: Health::Denied, why: trouble.why }).await;
+        if let Some(error) = engines::watch(site, &sender).await {
+            let _ = sender.send(Report::Trouble { health: Health::Denied, why: error.why }).await;
         }
     };
     let writing = async move {
-        write(&mut to, &Answer::Done { changed: false }).await?;
+        write_line(&mut to, &HelperResponse::Done { changed: false }).await?;
         while let Some(report) = reports.recv().await {
             is_allowed().await.then_some(())?;
-            write(&mut to, &report).await?;
+            write_line(&mut to, &report).await?;
         }
         Some(())
     };
@@ -112,15 +116,15 @@ pub(super) async fn report<F: Future<Output = bool>>(
     }
 }
 
-async fn write(to: &mut WriteHalf<'_>, line: &(impl Serialize + Sync)) -> Option<()> {
+async fn write_line(to: &mut WriteHalf<'_>, line: &(impl Serialize + Sync)) -> Option<()> {
     let mut line = serde_json::to_vec(line).ok()?;
     line.push(b'\n');
     to.write_all(&line).await.ok()
 }
 
 /// Starts or stops a guest.
-pub(super) async fn power(site: &Site, order: &Order) -> Result<Taken, String> {
+pub(super) async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome, String> {
     info!("asks {} to {} {:?}", site.source, order.action, order.name);
-    let taken = timeout(order.deadline() + LATE_MAX, engines::power(site, order)).await;
-    taken.map_err(|_| "it does not answer".to_owned())?.map_err(|trouble| trouble.why)
+    let taken = timeout(order.deadline() + DEADLINE_GRACE, engines::power(site, order)).await;
+    taken.map_err(|_| "it does not answer".to_owned())?.map_err(|error| error.why)
 }

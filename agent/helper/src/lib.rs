@@ -7,25 +7,25 @@
 //! root on a node. For certificates, the helper also deploys files, opens port 80 and runs DNS
 //! hooks. For guests, it talks to allowlisted engines.
 
-mod allowed;
-mod asking;
+mod allowlist;
 mod bundle;
-mod deploying;
+mod client;
+mod deploy;
 mod dns;
-mod folders;
-mod following;
+mod exec;
 mod guests;
-mod listening;
-mod mounting;
-mod probing;
-mod running;
-mod serving;
+mod host_config;
+mod listen;
+mod mount;
+mod nofollow;
+mod probe;
+mod server;
 #[cfg(test)]
 mod tests;
 mod webroot;
-mod writing;
+mod write;
 
-pub use allowed::FILE;
-pub use asking::{Hands, Reports};
-pub use probing::{PROBE, probe_here};
-pub use serving::{Options, serve};
+pub use allowlist::FILE;
+pub use client::{EngineReports, HelperClient};
+pub use probe::{PROBE, probe_main};
+pub use server::{Options, serve};

@@ -3,12 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use peerage_model::hands::{NewFile, check_webroot_file};
+use peerage_model::helper::{NewFile, check_webroot_file};
 use serde::Deserialize;
 use tracing::info;
 
-use super::folders;
-use super::writing::Draft;
+use super::nofollow;
+use super::write::FileDraft;
 
 /// Directory of the challenge responses within a webroot (RFC 8555, section 8.3).
 const CHALLENGES: &str = ".well-known/acme-challenge";
@@ -27,30 +27,31 @@ pub(super) struct Webroots {
 /// If the token or the text is invalid, the path contains a symlink, or the directory is full.
 pub(super) fn publish(root: &Path, token: &str, text: Option<String>) -> io::Result<bool> {
     check_webroot_file(token, text.as_deref()).map_err(io::Error::other)?;
-    let folder = match folders::descend(folders::find(root)?, Path::new(CHALLENGES), text.is_some())
-    {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && text.is_none() => {
-            return Ok(false);
-        }
-        place => folders::open(place?)?,
-    };
+    let folder =
+        match nofollow::descend(nofollow::resolve(root)?, Path::new(CHALLENGES), text.is_some()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && text.is_none() => {
+                return Ok(false);
+            }
+            place => nofollow::reopen(place?)?,
+        };
     let path = root.join(CHALLENGES).join(token);
     let Some(text) = text else {
-        let was_there = folders::unlink(&folder, token)?;
+        let was_there = nofollow::unlink(&folder, token)?;
         if was_there {
             info!("removed {}", path.display());
         }
         return Ok(was_there);
     };
-    let draft = Draft::within(&folder, NewFile { path, text, mode: 0o644, ..NewFile::default() })?;
+    let draft =
+        FileDraft::within(&folder, NewFile { path, text, mode: 0o644, ..NewFile::default() })?;
     if !draft.differs()? {
         return Ok(false);
     }
     // Listing fails if the directory has too many entries, so the agent cannot fill the disk with
     // responses.
-    folders::names(&folder)?;
+    nofollow::list_names(&folder)?;
     draft.prepare()?;
-    draft.take()?;
+    draft.install()?;
     info!("wrote {}", draft.path().display());
     Ok(true)
 }

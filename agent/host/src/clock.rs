@@ -10,12 +10,12 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: Instant,
-    wall: Wall,
+    wall: WallSource,
 }
 
 /// The source of wall-clock time.
 #[derive(Debug, Clone, Copy)]
-enum Wall {
+enum WallSource {
     /// The host's clock, which may be set while the agent runs.
     Host,
     /// Simulated: the wall time at the clock's creation, in milliseconds since 1970.
@@ -25,19 +25,19 @@ enum Wall {
 impl Clock {
     /// Starts a clock that uses the host's wall time.
     pub fn start() -> Self {
-        Self { start: Instant::now(), wall: Wall::Host }
+        Self { start: Instant::now(), wall: WallSource::Host }
     }
 
     /// Starts a simulated clock at `wall_ms`, in milliseconds since 1970. Both its monotonic and
     /// wall time then follow tokio's clock.
     pub fn start_at(wall_ms: u64) -> Self {
-        Self { start: Instant::now(), wall: Wall::Since(wall_ms) }
+        Self { start: Instant::now(), wall: WallSource::Since(wall_ms) }
     }
 
     /// Returns whether this is the clock of a simulated host, which shares its thread with all
     /// others.
     pub fn is_simulated(&self) -> bool {
-        matches!(self.wall, Wall::Since(_))
+        matches!(self.wall, WallSource::Since(_))
     }
 
     /// Returns the origin of this clock's monotonic time.
@@ -49,11 +49,11 @@ impl Clock {
     pub fn now(&self) -> Now {
         let mono = self.start.elapsed();
         let wall_ms = match self.wall {
-            Wall::Host => {
+            WallSource::Host => {
                 let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 wall.as_millis() as u64
             }
-            Wall::Since(start_ms) => start_ms.saturating_add(mono.as_millis() as u64),
+            WallSource::Since(start_ms) => start_ms.saturating_add(mono.as_millis() as u64),
         };
         Now { mono, wall_ms }
     }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_is_handed_the_time_of_day_goes_on_from_it() {
+    async fn simulated_clock_advances_from_its_start_time() {
         let clock = Clock::start_at(1_000);
         tokio::time::advance(std::time::Duration::from_millis(234)).await;
         let now = clock.now();
@@ -83,7 +83,7 @@ mod tests {
 
     /// A change signed by a host with a wrong clock must not crash the programs that display it.
     #[test]
-    fn any_number_of_milliseconds_is_shown() {
+    fn any_timestamp_can_be_formatted() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000Z");
         for wall_ms in [RFC3339_MS_MAX, (1 << 48) - 1, u64::MAX] {
             assert_eq!(rfc3339(wall_ms), "9999-12-31T23:59:59.999Z");

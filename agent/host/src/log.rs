@@ -26,7 +26,7 @@ impl Filter {
     /// # Errors
     /// The filter is invalid; the previous one stays in effect.
     pub fn change(&self, filter: &str) -> Result<(), FilterError> {
-        let targets = targets(filter)?;
+        let targets = parse_filter(filter)?;
         // Reloading fails only if the subscriber is gone, at process exit.
         let _ = self.0.reload(targets);
         Ok(())
@@ -38,7 +38,7 @@ impl Filter {
 /// # Errors
 /// The filter is invalid.
 pub fn begin(filter: &str) -> Result<Filter, FilterError> {
-    let (targets, handle) = reload::Layer::new(targets(filter)?);
+    let (targets, handle) = reload::Layer::new(parse_filter(filter)?);
     let registry = tracing_subscriber::registry().with(targets);
     let stderr = layer().with_writer(io::stderr);
     // A second call finds the first one's subscriber in place, and leaves it there.
@@ -63,7 +63,7 @@ pub enum FilterError {
 }
 
 /// Parses a log filter.
-fn targets(filter: &str) -> Result<Targets, FilterError> {
+fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
     let is_level = |word: &str| word.is_empty() || word.parse::<LevelFilter>().is_ok();
     let words = filter.split(',').map(str::trim).filter(|part| !part.contains('='));
     for word in words {
@@ -78,14 +78,16 @@ fn targets(filter: &str) -> Result<Targets, FilterError> {
 pub fn to_journal() -> bool {
     // Compare device and inode: the variable may be inherited by a process whose stderr was
     // redirected.
-    let told = std::env::var("JOURNAL_STREAM").ok();
-    let is = rustix::fs::fstat(io::stderr()).ok();
-    told.zip(is).is_some_and(|(told, is)| told == format!("{}:{}", is.st_dev, is.st_ino))
+    let journal_stream = std::env::var("JOURNAL_STREAM").ok();
+    let stat = rustix::fs::fstat(io::stderr()).ok();
+    journal_stream.zip(stat).is_some_and(|(journal_stream, stat)| {
+        journal_stream == format!("{}:{}", stat.st_dev, stat.st_ino)
+    })
 }
 
 /// Writes a fatal error to the journal, for use when the logger is not running.
-pub fn last_words(words: impl Display) {
-    eprintln!("<{}>{}", priority(&Level::ERROR), in_one_line(&words.to_string()));
+pub fn log_fatal(words: impl Display) {
+    eprintln!("<{}>{}", priority(&Level::ERROR), join_lines(&words.to_string()));
 }
 
 /// Formats an event for the journal: priority, message and fields. The journal adds the timestamp
@@ -105,7 +107,7 @@ where
     ) -> fmt::Result {
         let mut text = String::new();
         context.field_format().format_fields(Writer::new(&mut text), event)?;
-        writeln!(to, "<{}>{}", priority(event.metadata().level()), in_one_line(&text))
+        writeln!(to, "<{}>{}", priority(event.metadata().level()), join_lines(&text))
     }
 }
 
@@ -120,7 +122,7 @@ fn priority(level: &Level) -> u8 {
 }
 
 /// Joins lines, since a line break would start a new journal entry without a priority.
-fn in_one_line(text: &str) -> String {
+fn join_lines(text: &str) -> String {
     text.split('\n').map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
@@ -134,8 +136,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_journal_is_told_how_grave_a_message_is_and_shows_all_of_it() {
-        let lines = logged(|| {
+    fn journal_line_has_priority_and_all_fields() {
+        let lines = capture_log(|| {
             error!(cause = "no\nroom", "a commit failed");
             warn!("{} is late", "pve-2");
             info!(name = %"pve-3", uses = 2, "admitted");
@@ -148,17 +150,17 @@ mod tests {
 
     /// A misspelt level must not be parsed as a module name, which would silence the whole log.
     #[test]
-    fn a_word_that_is_no_level_is_refused() {
+    fn unknown_level_is_rejected() {
         for right in ["info", "warn,peerage=debug", "peerage=debug, off", "DEBUG", ""] {
-            assert!(targets(right).is_ok(), "{right}");
+            assert!(parse_filter(right).is_ok(), "{right}");
         }
         for wrong in ["inof", "loud,peerage=debug", "info,warm", "peerage=loud"] {
-            assert!(targets(wrong).is_err(), "{wrong}");
+            assert!(parse_filter(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn filter_with_a_public_module_path_matches_the_crate_behind_it() {
+    fn public_module_path_matches_its_internal_crate() {
         for (filter, target, is_enabled) in [
             ("info,peerage::mesh=debug", "peerage_mesh::pool", true),
             ("info,peerage::mesh=debug", "peerage_node::membership", false),
@@ -175,18 +177,18 @@ mod tests {
             ("peerage::mesh=warn,peerage::=debug", "peerage_mesh", false),
             ("peerage::mesh=warn,peerage::=debug", "peerage_store", true),
         ] {
-            let enabled = targets(filter).unwrap().would_enable(target, &Level::DEBUG);
+            let enabled = parse_filter(filter).unwrap().would_enable(target, &Level::DEBUG);
             assert_eq!(enabled, is_enabled, "{filter}: {target}");
         }
     }
 
     #[test]
-    fn a_message_of_several_lines_stays_one() {
-        assert_eq!(logged(|| warn!("first\n  second")), "<4>first second\n");
+    fn multiline_message_is_joined() {
+        assert_eq!(capture_log(|| warn!("first\n  second")), "<4>first second\n");
     }
 
     /// Runs `run` and returns its journal output.
-    fn logged(run: impl FnOnce()) -> String {
+    fn capture_log(run: impl FnOnce()) -> String {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let to = Sink(lines.clone());
         let layer = layer().event_format(JournalLine).with_writer(move || to.clone());

@@ -19,10 +19,10 @@ const BYTES: usize = 16;
 /// distinguishes it from another host.
 pub fn machine(datacenter: DataCenterId) -> Option<[u8; BYTES]> {
     let text = std::fs::read_to_string(MACHINE_ID).ok()?;
-    of_id(text.trim(), datacenter)
+    fingerprint(text.trim(), datacenter)
 }
 
-fn of_id(machine_id: &str, datacenter: DataCenterId) -> Option<[u8; BYTES]> {
+fn fingerprint(machine_id: &str, datacenter: DataCenterId) -> Option<[u8; BYTES]> {
     let id = data_encoding::HEXLOWER_PERMISSIVE.decode(machine_id.as_bytes()).ok()?;
     if id.len() != 16 {
         return None;
@@ -37,19 +37,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_known_again_within_one_data_center_only() {
+    fn fingerprint_is_stable_and_per_cluster() {
         let (here, there) = (DataCenterId([1; 16]), DataCenterId([2; 16]));
         let id = "0123456789abcdef0123456789abcdef";
-        assert!(of_id(id, here).is_some());
-        assert_eq!(of_id(id, here), of_id(id, here));
-        assert_ne!(of_id(id, here), of_id(id, there));
-        assert_ne!(of_id(id, here), of_id("1123456789abcdef0123456789abcdef", here));
+        assert!(fingerprint(id, here).is_some());
+        assert_eq!(fingerprint(id, here), fingerprint(id, here));
+        assert_ne!(fingerprint(id, here), fingerprint(id, there));
+        assert_ne!(fingerprint(id, here), fingerprint("1123456789abcdef0123456789abcdef", here));
     }
 
     #[test]
-    fn a_machine_without_an_id_has_none() {
+    fn invalid_machine_id_has_no_fingerprint() {
         for text in ["", "uninitialized", "0123"] {
-            assert_eq!(of_id(text, DataCenterId([1; 16])), None, "{text}");
+            assert_eq!(fingerprint(text, DataCenterId([1; 16])), None, "{text}");
         }
     }
 }

@@ -12,12 +12,12 @@
 //! holds the candidate paths to a node; `peer` is one connection; `pool` owns all connections and
 //! executes the decisions of [`peerage_cluster::mesh`].
 
-mod asking;
-mod door;
-mod meeting;
+mod manual_dial;
 mod paths;
 mod peer;
 mod pool;
+mod preauth;
+mod rpc;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -37,27 +37,27 @@ use peerage_types::links::NAMES_MAX;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::broadcast;
 
-pub use asking::{AskError, write_answer};
-pub use door::JoinDoor;
 pub use paths::dial::{Addresses, DialError};
+pub use peer::limits::PerPeerLimits;
 pub use peer::outbox::OUTBOX_BYTES_MAX;
-pub use peer::report::{DisconnectReason, Event, PeerStatus, Totals};
 pub use peer::router::{Datagram, Frame, IncomingJoin, Message, Router, Session};
-pub use peer::shares::Shares;
-pub use peerage_cluster::mesh::{Path, Places};
+pub use peer::stats::{DisconnectReason, Event, PeerStatus, Totals};
+pub use peerage_cluster::mesh::{Path, RosterAddrs};
+pub use preauth::PendingJoin;
+pub use rpc::{RpcError, write_response};
 pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
 pub use wire::frames::{FrameError, read_frame, write_frame};
-pub use wire::hello::{Closed, Gate, Verdict};
+pub use wire::hello::{ClosedGate, Gate, Verdict};
+pub use wire::mtu::{mtu_hint, mtu_problem};
 pub use wire::socket::Refusals;
 pub use wire::timer::QuicRuntime;
 pub use wire::tls::joining_binding;
-pub use wire::width::{narrowness, too_narrow};
 
-use paths::detour::DetourSocket;
 use paths::dial::Dialler;
+use paths::relay::RelaySocket;
 use peerage_base::resolver::Resolver;
-use pool::waiting::Outgoing;
-use pool::{Pool, accept, refusing, relay};
+use pool::pending::Outgoing;
+use pool::{Pool, accept, icmp_refused, relay};
 use wire::endpoint;
 use wire::tls::Identity;
 
@@ -87,28 +87,28 @@ impl Mesh {
         mut router: Router,
     ) -> io::Result<Self> {
         let identity = Identity::new(keypair).map_err(io::Error::other)?;
-        let (socket, packets) = DetourSocket::over(underlay.socket)?;
-        let detours = socket.detours.clone();
-        let refusals = underlay.refusals.listen();
+        let (socket, packets) = RelaySocket::new(underlay.socket)?;
+        let relays = socket.relays.clone();
+        let refusals = underlay.refusals.subscribe();
         let underlay = Underlay { socket, ..underlay };
         let names = underlay.names.clone();
         let (endpoint, transport, accepting) = endpoint::endpoint(underlay, keypair, &identity)?;
-        let detour_transport = Arc::new(endpoint::transport(false));
+        let relay_transport = Arc::new(endpoint::transport(false));
         let (events, _) = broadcast::channel(EVENTS_MAX);
         let messages = router.messages(StreamKind::Detour, relay::INBOX_MAX);
         let pool = Arc::new(Pool::new(
             keypair.clone(),
-            Dialler { endpoint, transport, detour_transport, identity, names },
+            Dialler { endpoint, transport, relay_transport, identity, names },
             Arc::new(gate),
             Arc::new(addresses),
             Arc::new(router),
             events,
-            detours,
+            relays,
         ));
         tokio::spawn(accept::accept(pool.clone(), accepting));
         tokio::spawn(relay::send_packets(Arc::downgrade(&pool), packets));
         tokio::spawn(relay::relay(Arc::downgrade(&pool), messages));
-        tokio::spawn(refusing::follow_refusals(Arc::downgrade(&pool), refusals));
+        tokio::spawn(icmp_refused::follow_refusals(Arc::downgrade(&pool), refusals));
         Ok(Self { pool })
     }
 
@@ -126,12 +126,12 @@ impl Mesh {
     /// # Errors
     /// [`DialError`]. A failed dial also emits [`Event::Unreachable`] and starts a backoff.
     pub async fn connect(&self, peer: NodeId) -> Result<(), DialError> {
-        self.pool.reach(peer, true).await.map(|_| ())
+        self.pool.get_or_dial(peer, true).await.map(|_| ())
     }
 
     /// Starts dialling the node in the background, unless it is connected or in backoff.
-    pub fn seek(&self, peer: NodeId) {
-        self.pool.seek(peer);
+    pub fn connect_in_background(&self, peer: NodeId) {
+        self.pool.dial_in_background(peer);
     }
 
     /// Sends an unreliable datagram. Without a connection, dials the node and buffers the datagram
@@ -152,7 +152,7 @@ impl Mesh {
     /// Returns the number of ACKs received on the current connection to a peer, and its round-trip
     /// time.
     pub fn confirmations(&self, peer: NodeId) -> Option<(u64, Duration)> {
-        self.pool.peer(peer).map(|peer| (peer.watch.answers(), peer.connection.rtt()))
+        self.pool.peer(peer).map(|peer| (peer.ack_state.ack_count(), peer.connection.rtt()))
     }
 
     /// Sends a message of at most [`StreamKind::frame_bytes_max`] on its own stream. It arrives
@@ -187,11 +187,11 @@ impl Mesh {
         peer: NodeId,
         kind: StreamKind,
     ) -> Result<(SendStream, RecvStream), DialError> {
-        let peer = self.pool.reach(peer, false).await?;
-        if kind == StreamKind::Sync && peer.bulk.is_held() {
+        let peer = self.pool.get_or_dial(peer, false).await?;
+        if kind == StreamKind::Sync && peer.black_hole.is_held() {
             return Err(DialError::Stalled);
         }
-        self.pool.expect_answer(&peer);
+        self.pool.expect_ack(&peer);
         peer.open(kind).await.map_err(|error| DialError::Lost(error.to_string()))
     }
 
@@ -211,25 +211,25 @@ impl Mesh {
 
     /// Waits until large data to the peer is held back because of an MTU black hole. A session with
     /// the peer must then end and reset its stream. Never completes without a connection.
-    pub async fn holds_back(&self, peer: NodeId) {
+    pub async fn wait_for_black_hole(&self, peer: NodeId) {
         match self.pool.peer(peer) {
-            Some(peer) => peer.bulk.held().await,
+            Some(peer) => peer.black_hole.wait_held().await,
             None => std::future::pending().await,
         }
     }
 
     /// Resolves `addresses` from the DNS cache only. Uncached names are looked up in the
     /// background.
-    pub fn known(&self, addresses: &[Address]) -> Vec<SocketAddr> {
-        self.pool.dialler.names.known(addresses)
+    pub fn resolve_cached(&self, addresses: &[Address]) -> Vec<SocketAddr> {
+        self.pool.dialler.names.resolve_cached(addresses)
     }
 
-    /// Like [`Mesh::known`], but first waits a short time for the DNS lookups.
-    pub async fn found(&self, addresses: &[Address]) -> Vec<SocketAddr> {
+    /// Like [`Mesh::resolve_cached`], but first waits a short time for the DNS lookups.
+    pub async fn resolve(&self, addresses: &[Address]) -> Vec<SocketAddr> {
         let names = addresses.iter().filter_map(Address::name).take(NAMES_MAX);
         let looks = names.map(|name| self.names().resolve(name));
         futures_util::future::join_all(looks).await;
-        self.known(addresses)
+        self.resolve_cached(addresses)
     }
 
     /// Returns the DNS resolver.
@@ -252,20 +252,20 @@ impl Mesh {
 
     /// Clears the dial backoff of a node that is known to be back. If a dial is in progress and
     /// fails, it is retried.
-    pub fn forgive(&self, peer: NodeId) {
-        self.pool.forgive(peer);
+    pub fn reset_backoff(&self, peer: NodeId) {
+        self.pool.reset_backoff(peer);
     }
 
     /// Reports that member `through` reached a peer that did not respond to this node. The mesh
     /// checks its own path to the peer, and tries that member first as a relay.
-    pub fn heard_through(&self, peer: NodeId, through: NodeId) {
-        self.pool.heard_through(peer, through);
+    pub fn suggest_relay(&self, peer: NodeId, through: NodeId) {
+        self.pool.suggest_relay(peer, through);
     }
 
     /// Re-evaluates all paths after member addresses may have changed, and migrates connections to
     /// better ones.
     pub fn review_paths(&self) {
-        self.pool.review();
+        self.pool.review_paths();
     }
 
     /// Closes all connections. The mesh keeps running.

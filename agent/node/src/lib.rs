@@ -3,9 +3,9 @@
 
 pub mod admission;
 pub mod backup;
-pub mod door;
 pub mod feed;
 pub mod membership;
 pub mod node;
 pub mod notices;
+pub mod peer_auth;
 pub mod replica;

@@ -17,7 +17,7 @@ pub(crate) async fn check(
     let path = Path::setting(&path).map_err(|error| error.to_string())?;
     let check = move |replica: &Replica| {
         approval::check(replica, &path).map_err(|error| format!("{path}: {error}"))?;
-        let catalog = Catalog::default().after(replica, records.iter().chain([&path]));
+        let catalog = Catalog::default().with_changes(replica, records.iter().chain([&path]));
         is_current(&catalog).then_some(()).ok_or_else(|| format!("{path} has just been changed"))
     };
     membership.replica.read(check).await.map_err(|error| error.to_string())?

@@ -7,5 +7,5 @@ pub mod apply;
 mod approval;
 pub mod certs;
 pub mod challenges;
+pub mod egress;
 pub mod guests;
-pub mod outside;

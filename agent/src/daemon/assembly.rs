@@ -10,22 +10,22 @@ use std::time::Duration;
 use anyhow::Context;
 use peerage_proto::address::Address;
 use peerage_proto::identity::Keypair;
-use peerage_proto::notice::{NoticeKind, State};
+use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::wire::StreamKind;
 use tokio::sync::{Mutex, mpsc, watch};
 use tracing::info;
 
 use crate::api::Calls;
-use crate::door::gate::NodeGate;
-use crate::door::seed::serve_joiners;
 use crate::host::clock::Clock;
-use crate::host::links::NetworkLook;
+use crate::host::links::NetworkStateFn;
 use crate::membership::Inbound;
-use crate::membership::vitals::host::Look;
-use crate::mesh::{Bind, Mesh, Message, Places, Router, Session, Underlay};
-use crate::node::{KeyPlace, META_BOOT, META_PORT, Node, NodeParts, OwnName};
+use crate::membership::node_meta::host::HostSampler;
+use crate::mesh::{Bind, Mesh, Message, RosterAddrs, Router, Session, Underlay};
+use crate::node::{KeyLocation, META_BOOT, META_PORT, Node, NodeDeps, OwnName};
 use crate::notices::{Notices, watch_disk};
-use crate::store::{Image, Store, StoreError, Write};
+use crate::peer_auth::gate::NodeGate;
+use crate::peer_auth::seed::serve_joiners;
+use crate::store::{RecoveredState, Store, StoreError, Write};
 
 /// Capacities of the inbound queues, per kind of traffic.
 const DATAGRAMS_MAX: usize = 1024;
@@ -40,7 +40,7 @@ const CALLS_MAX: usize = 64;
 const SELF_CHECK_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// What an agent needs from its host.
-pub struct Ground {
+pub struct HostEnv {
     /// The node's key, which is its identity.
     pub key: Keypair,
     /// The node's default name.
@@ -50,11 +50,11 @@ pub struct Ground {
     /// The clock.
     pub clock: Clock,
     /// Samples the host's metrics.
-    pub look: Look,
+    pub look: HostSampler,
     /// Maximum number of members that this node keeps connections to.
     pub connections: usize,
     /// Reads the host's network state.
-    pub network: NetworkLook,
+    pub network: NetworkStateFn,
     /// The mesh's socket.
     pub underlay: Underlay,
     /// Binds additional sockets.
@@ -62,13 +62,13 @@ pub struct Ground {
     /// The store.
     pub store: Store,
     /// The state recovered from disk at startup.
-    pub image: Image,
+    pub image: RecoveredState,
     /// Where the key is stored; `None` if it exists only in memory.
-    pub key_place: Option<KeyPlace>,
+    pub key_place: Option<KeyLocation>,
 }
 
 /// A running agent.
-pub struct Assembled {
+pub struct AssembledAgent {
     /// The node.
     pub node: Arc<Node>,
     /// API calls that other members forward to this node.
@@ -87,11 +87,12 @@ pub struct Assembled {
 ///
 /// # Errors
 /// If a component cannot be started.
-pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
-    let Ground { key, name, addresses, clock, look, network, underlay, bind, store, image, .. } =
-        ground;
+pub async fn assemble(context: HostEnv) -> anyhow::Result<AssembledAgent> {
+    let HostEnv {
+        key, name, addresses, clock, look, network, underlay, bind, store, image, ..
+    } = context;
     let bound = underlay.local_address().context("the mesh's own address")?;
-    let boot = boot(&image, clock);
+    let boot = next_boot_number(&image, clock);
     let remembered = vec![
         Write::Meta { name: META_BOOT, value: boot.to_be_bytes().to_vec() },
         Write::Meta { name: META_PORT, value: bound.port().to_be_bytes().to_vec() },
@@ -131,14 +132,14 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
         let roster = known.borrow().as_ref().map(|membership| membership.roster());
         let places = roster.and_then(|roster| {
             let member = roster.member(&peer)?;
-            Some(Places { told: member.addresses.clone(), seen: member.seen.clone() })
+            Some(RosterAddrs { told: member.addresses.clone(), seen: member.seen.clone() })
         });
         places.unwrap_or_default()
     };
     let mesh = Mesh::start(&key, underlay, gate, lookup, router).context("the mesh")?;
 
     let (broken, breaks) = mpsc::channel(1);
-    let parts = NodeParts {
+    let parts = NodeDeps {
         key,
         boot,
         name,
@@ -146,7 +147,7 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
         version: env!("CARGO_PKG_VERSION").into(),
         clock,
         look,
-        connections: ground.connections,
+        connections: context.connections,
         network,
         store: store.clone(),
         mesh,
@@ -155,18 +156,18 @@ pub async fn assemble(ground: Ground) -> anyhow::Result<Assembled> {
         entering,
         past,
         broken,
-        key_place: ground.key_place,
+        key_place: context.key_place,
     };
     let node = Node::begin(parts, image).await?;
     tokio::spawn(serve_joiners(node.clone(), clock, bind, joiners));
     tokio::spawn(watch_disk(store.clone(), node.notices().clone()));
     tokio::spawn(check_journal(store, node.notices().clone()));
-    Ok(Assembled { node, calls, dispatches, challenges, inquiries, breaks })
+    Ok(AssembledAgent { node, calls, dispatches, challenges, inquiries, breaks })
 }
 
 /// Returns the boot number of this start. It exceeds all earlier ones, even if the disk was rolled
 /// back.
-fn boot(image: &Image, clock: Clock) -> u64 {
+fn next_boot_number(image: &RecoveredState, clock: Clock) -> u64 {
     let before = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
     let before = before.map_or(0, u64::from_be_bytes);
     before.saturating_add(1).max(clock.now().wall_ms / 1000)
@@ -181,13 +182,13 @@ async fn check_journal(store: Store, notices: Notices) {
                 info!(records = report.records, bytes = report.bytes, "the journal is sound");
                 None
             }
-            Ok(report) => Some(State::new(
+            Ok(report) => Some(NoticeText::new(
                 format!("the journal is damaged: {}", report.damage),
                 "check the disk; the agent continues from memory, and the next start repairs what \
                  it can and fetches the rest from the other members",
             )),
             Err(StoreError::Closed) => return,
-            Err(error) => Some(State::new(error.what(), error.remedy())),
+            Err(error) => Some(NoticeText::new(error.what(), error.remedy())),
         };
         notices.set(NoticeKind::Journal, state);
     }
@@ -199,14 +200,14 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::notices::testing::{notices, told};
+    use crate::notices::testing::{emitted_events, notices};
     use crate::store::{Damage, Disk, MemoryDisk, Report};
 
     /// A disk that loses a block while the agent runs.
-    struct Rotting(MemoryDisk, Arc<AtomicBool>);
+    struct BitRotDisk(MemoryDisk, Arc<AtomicBool>);
 
-    impl Disk for Rotting {
-        fn load(&mut self) -> Result<Image, StoreError> {
+    impl Disk for BitRotDisk {
+        fn load(&mut self) -> Result<RecoveredState, StoreError> {
             self.0.load()
         }
 
@@ -237,17 +238,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_journal_that_is_damaged_while_the_agent_runs_is_told_within_a_day() {
+    async fn journal_damage_is_reported_within_a_day() {
         let rotten = Arc::new(AtomicBool::new(false));
-        let disk = Rotting(MemoryDisk::default(), rotten.clone());
-        let (store, owner) = Store::over(disk, "/data/backup".into());
+        let disk = BitRotDisk(MemoryDisk::default(), rotten.clone());
+        let (store, owner) = Store::with_disk(disk, "/data/backup".into());
         tokio::spawn(owner.serve(|| Duration::ZERO));
-        let (notices, happenings) = notices();
+        let (notices, events) = notices();
         tokio::spawn(check_journal(store, notices.clone()));
         let days = |days| tokio::time::sleep(SELF_CHECK_EVERY * days + Duration::from_secs(1));
         let standing = || -> Vec<_> {
-            let board = notices.board().borrow().clone();
-            board.standing().map(|(kind, notice)| (kind, notice.message.clone())).collect()
+            let board = notices.subscribe().borrow().clone();
+            board.active().map(|(kind, notice)| (kind, notice.message.clone())).collect()
         };
         days(2).await;
         assert_eq!(standing(), []);
@@ -255,15 +256,15 @@ mod tests {
         rotten.store(true, Ordering::Relaxed);
         days(1).await;
 
-        let told_of = standing();
-        assert_eq!(told_of.len(), 1, "{told_of:?}");
-        assert_eq!(told_of[0].0, NoticeKind::Journal);
-        assert!(told_of[0].1.starts_with("the journal is damaged: "), "{told_of:?}");
+        let active = standing();
+        assert_eq!(active.len(), 1, "{active:?}");
+        assert_eq!(active[0].0, NoticeKind::Journal);
+        assert!(active[0].1.starts_with("the journal is damaged: "), "{active:?}");
         rotten.store(false, Ordering::Relaxed);
         days(1).await;
         assert_eq!(standing(), []);
-        let told = told(&happenings).await;
-        assert_eq!(told.len(), 2, "{told:?}");
-        assert_eq!(told[1], "journal the journal is intact again");
+        let logged = emitted_events(&events).await;
+        assert_eq!(logged.len(), 2, "{logged:?}");
+        assert_eq!(logged[1], "journal the journal is intact again");
     }
 }

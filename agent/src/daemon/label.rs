@@ -13,15 +13,15 @@ use crate::node::Node;
 use crate::store::{Label, Store, StoreError};
 
 /// Delay before a new boot number is written, so that it does not compete with startup I/O.
-const SETTLED: Duration = Duration::from_secs(2);
+const BOOT_WRITE_DELAY: Duration = Duration::from_secs(2);
 
 /// Writes the node's name and cluster now and whenever they change.
 ///
 /// `kept` is the existing label. If only the boot number differs, the write is delayed. That is
 /// safe because the clock provides a lower bound, so no boot number is reused.
-pub(super) async fn keep(node: Arc<Node>, store: Store, mut kept: Option<Label>) {
-    let mut memberships = node.memberships();
-    let settled = sleep(SETTLED);
+pub(super) async fn maintain(node: Arc<Node>, store: Store, mut kept: Option<Label>) {
+    let mut memberships = node.watch_membership();
+    let settled = sleep(BOOT_WRITE_DELAY);
     tokio::pin!(settled);
     loop {
         let membership = memberships.borrow_and_update().clone();
@@ -34,13 +34,13 @@ pub(super) async fn keep(node: Arc<Node>, store: Store, mut kept: Option<Label>)
         let datacenter = membership
             .as_ref()
             .map(|membership| (membership.datacenter, membership.roster().datacenter_name.clone()));
-        let mut in_no_hurry = false;
+        let mut can_defer = false;
         // A node isolated because of a duplicate identity has no membership, but keeps its label.
-        if membership.is_some() || !node.has_twin() {
+        if membership.is_some() || !node.has_duplicate_identity() {
             let label = label(&node, datacenter);
-            in_no_hurry =
-                !settled.is_elapsed() && kept.as_ref().is_some_and(|kept| kept.names_as(&label));
-            if !in_no_hurry && kept.as_ref() != Some(&label) {
+            can_defer = !settled.is_elapsed()
+                && kept.as_ref().is_some_and(|kept| kept.has_same_names(&label));
+            if !can_defer && kept.as_ref() != Some(&label) {
                 match store.label(label.clone()).await {
                     Err(StoreError::Closed) => return,
                     Err(error) => {
@@ -54,7 +54,7 @@ pub(super) async fn keep(node: Arc<Node>, store: Store, mut kept: Option<Label>)
         tokio::select! {
             changed = memberships.changed() => if changed.is_err() { return },
             () = changed(roster) => {}
-            () = &mut settled, if in_no_hurry => {}
+            () = &mut settled, if can_defer => {}
         }
     }
 }

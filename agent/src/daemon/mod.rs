@@ -1,15 +1,15 @@
 //! The agent process and its composition root. It depends on every component, and none depends on
 //! it.
 
-pub mod again;
 mod assembly;
 mod label;
-mod listening;
-pub mod signals;
-mod stopped;
-mod supervision;
+mod listen;
 #[cfg(target_env = "gnu")]
-mod trimming;
+mod malloc_trim;
+mod offline;
+pub mod reexec;
+pub mod signals;
+mod supervision;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,58 +19,60 @@ use std::time::Duration;
 
 use anyhow::Context;
 use peerage_proto::address::Address;
-use peerage_proto::notice::{NoticeKind, State};
-use peerage_proto::roster::{NodeName, one_name};
+use peerage_proto::notice::{NoticeKind, NoticeText};
+use peerage_proto::roster::{NodeName, is_same_name};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::access::{Rights, SignIn};
-use crate::api::{Agent, ask_kept, look_at_kept};
+use crate::api::{Agent, inspect_backup, query_backup};
 use crate::apply::Programs;
 use crate::certs::{self, META_WEB, WebCertificate};
 use crate::cli::Backups;
-use crate::daemon::again::{again, with_token};
+use crate::daemon::reexec::{reexec_command, reexec_with_token};
 use crate::daemon::signals::{Reload, Signals};
-use crate::door::unattended;
 use crate::guests::Guests;
-use crate::hands::Hands;
+use crate::helper::HelperClient;
 use crate::host::clock::Clock;
 use crate::host::config::{self, Config, JoinSource, WebConfig};
-use crate::host::links::{LinksHandle, META_LINKS, Wishes, host_network, warn_of_names};
+use crate::host::links::{
+    LinkInputs, LinksHandle, META_LINKS, host_network, warn_unresolved_names,
+};
 use crate::http;
 use crate::membership::Membership;
-use crate::membership::vitals::host::Sample;
+use crate::membership::node_meta::host::Sample;
 use crate::mesh::Underlay;
 use crate::monitoring;
-use crate::node::{KeyPlace, Node, OwnName, mend};
+use crate::node::{KeyLocation, Node, OwnName, repair};
 use crate::notices::watch_descriptors;
-use crate::store::{Folder, Home, Store};
+use crate::peer_auth::unattended;
+use crate::store::{DataDir, Folder, Store};
 use crate::web;
 
-pub use assembly::{Assembled, Ground, assemble};
-pub use stopped::{become_owner, become_owner_with, bring_back, reset_identity};
+pub use assembly::{AssembledAgent, HostEnv, assemble};
+pub use offline::{become_owner, become_owner_with, reset_identity, restore_identity};
 
 /// The backup reader for the CLI.
-pub const BACKUPS: Backups = Backups { look: look_at_kept, ask: ask_kept };
+pub const BACKUPS: Backups = Backups { look: inspect_backup, ask: query_backup };
 
 /// The path of the host's group database.
-const GROUPS: &str = "/etc/group";
+const GROUP_FILE: &str = "/etc/group";
 
 /// Maximum number of blocking threads, for file I/O and the host's resolver. The systemd unit's
 /// limit is derived from it.
 const BLOCKING_THREADS_MAX: usize = 16;
 
 /// Timeout for blocking threads at shutdown. Everything important is on disk by then.
-const UNFINISHED_MAX: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a running agent exits.
 #[derive(Debug, PartialEq, Eq)]
-enum Ending {
+enum ShutdownReason {
     /// A signal requested it, or the disk failed permanently.
-    Told,
+    Stop,
     /// The host has a new identity, and the agent restarts with it.
-    Renewed,
+    IdentityReset,
 }
 
 /// Runs the agent until it is asked to stop. `reload` reloads its configuration.
@@ -88,40 +90,40 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     let join = config.join.clone();
     let ending = runtime.block_on(serve(config, reload));
     // Do not wait long for a pending lookup in the host's resolver.
-    runtime.shutdown_timeout(UNFINISHED_MAX);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     match ending? {
-        Ending::Told => Ok(()),
-        Ending::Renewed => {
+        ShutdownReason::Stop => Ok(()),
+        ShutdownReason::IdentityReset => {
             let failure = match join {
-                Some(JoinSource::Token(token)) => with_token(&token),
-                _ => again().exec(),
+                Some(JoinSource::Token(token)) => reexec_with_token(&token),
+                _ => reexec_command().exec(),
             };
             Err(failure).context("the agent could not be restarted")
         }
     }
 }
 
-async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
+async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
     // Install the signal handlers first: once other nodes can see the agent, it must send a leave
     // message when it is stopped.
     let mut signals = Signals::catch(reload).context("the signals cannot be caught")?;
     let clock = Clock::start();
     let folder = Arc::new(Folder::open(&config.data_dir)?);
     let name = own_name(&config);
-    let mut home = Home::open(folder)?;
-    let mended = mend(&mut home, name.read().ok(), clock.now()).await?;
-    let Home { key, store, image, about, .. } = home;
+    let mut home = DataDir::open(folder)?;
+    let repairs = repair(&mut home, name.read().ok(), clock.now()).await?;
+    let DataDir { key, store, image, about, .. } = home;
     let socket = http::Socket::bind(&config.socket).await?;
-    let underlay = listening::bind(config.listen, &image)?;
+    let underlay = listen::bind(config.listen, &image)?;
     let bound = underlay.local_address().context("the mesh's own address")?;
     let kept = image.meta.get(META_LINKS).cloned();
     let kept_web = image.meta.get(META_WEB).cloned();
-    let wishes = Wishes { configured: config.links.clone(), kept, bound };
-    let links = LinksHandle::spawn(wishes, store.clone(), clock);
+    let link_sources = LinkInputs { configured: config.links.clone(), kept, bound };
+    let links = LinksHandle::spawn(link_sources, store.clone(), clock);
 
     let addresses = links.addresses();
     let (replaced, mut renewals) = mpsc::channel(1);
-    let ground = Ground {
+    let host_env = HostEnv {
         key,
         name,
         addresses: addresses.clone(),
@@ -133,38 +135,50 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
         bind: Arc::new(Underlay::bind),
         store: store.clone(),
         image,
-        key_place: Some(KeyPlace { folder: config.data_dir.clone(), replaced }),
+        key_place: Some(KeyLocation { folder: config.data_dir.clone(), replaced }),
     };
-    let Assembled { node, calls, dispatches, challenges, inquiries, mut breaks } =
-        assemble(ground).await?;
+    let AssembledAgent { node, calls, dispatches, challenges, inquiries, mut breaks } =
+        assemble(host_env).await?;
     let shutdown = CancellationToken::new();
-    let rights = Rights::new(node.clone(), config.group, GROUPS.into());
+    let rights = Rights::new(node.clone(), config.group, GROUP_FILE.into());
     let sign_in = SignIn::new(node.clone(), rights);
     let at = config.web.listen.address(config.listen, bound);
     let certificate = certificate(&config.web, at, &node, kept_web.as_ref(), store.clone(), clock);
-    let (standing, web) =
-        listening::bind_web(&config.web, config.listen, bound, certificate.clone()).await;
+    let (web_status, web) =
+        listen::bind_web(&config.web, config.listen, bound, certificate.clone()).await;
     let web_port = web.as_ref().and_then(|web| Some(web.listener.local_addr().ok()?.port()));
-    let hands = Hands::at(config.hands);
-    let certs =
-        certs::Certs::spawn(node.clone(), hands.clone(), &config.data_dir, certificate, challenges);
+    let helper = HelperClient::at(config.hands);
+    let certs = certs::Certs::spawn(
+        node.clone(),
+        helper.clone(),
+        &config.data_dir,
+        certificate,
+        challenges,
+    );
     let guests =
-        Guests::spawn(node.clone(), config.guests, hands.clone(), &config.data_dir, inquiries);
-    let programs = Programs::new(config.mirror, config.credentials, hands, &config.data_dir);
-    let agent =
-        Agent::new(node.clone(), links, sign_in, standing, programs.clone(), certs, guests.clone());
-    programs.keep(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
+        Guests::spawn(node.clone(), config.guests, helper.clone(), &config.data_dir, inquiries);
+    let programs = Programs::new(config.mirror, config.credentials, helper, &config.data_dir);
+    let agent = Agent::new(
+        node.clone(),
+        links,
+        sign_in,
+        web_status,
+        programs.clone(),
+        certs,
+        guests.clone(),
+    );
+    programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
     let pages =
         web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));
     let router = http::router(agent, pages, shutdown.clone());
     let (notices, names) = (node.notices().clone(), node.mesh().names().clone());
 
     // Spawn the tasks that run alongside the node's own.
-    tokio::spawn(label::keep(node.clone(), store, about.map(|about| about.label)));
-    tokio::spawn(watch_descriptors(notices.clone(), socket.refused()));
+    tokio::spawn(label::maintain(node.clone(), store, about.map(|about| about.label)));
+    tokio::spawn(watch_descriptors(notices.clone(), socket.watch_fd_exhaustion()));
     let serving_web = match web {
         Some(web) => {
-            let guarded = http::guarded(router.clone(), &config.web.trusted_origins);
+            let guarded = http::with_security_layers(router.clone(), &config.web.trusted_origins);
             let guarded = guarded.context("web_trusted_origins")?;
             Some(tokio::spawn(http::serve_web(web, guarded, shutdown.clone())))
         }
@@ -175,27 +189,28 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
     if let Some(source) = config.join {
         tokio::spawn(unattended::join(node.clone(), source, config.name.clone(), config.replace));
     }
-    tokio::spawn(warn_of_names(names, addresses));
+    tokio::spawn(warn_unresolved_names(names, addresses));
     #[cfg(target_env = "gnu")]
-    tokio::spawn(trimming::trim_heap());
+    tokio::spawn(malloc_trim::trim_heap());
     if let Some(port) = web_port {
-        tokio::spawn(tell_web_port(node.memberships(), port));
+        tokio::spawn(publish_web_port(node.watch_membership(), port));
     }
     let supervised = tokio::spawn(supervision::report(node.clone()));
 
-    if !mended.is_empty() {
-        let hint = "check the disk (`dmesg`): this notice stays until the next full check of the journal";
-        notices.set(NoticeKind::Journal, Some(State::new(mended.join("; "), hint)));
+    if !repairs.is_empty() {
+        let hint =
+            "check the disk (`dmesg`): this notice stays until the next full check of the journal";
+        notices.set(NoticeKind::Journal, Some(NoticeText::new(repairs.join("; "), hint)));
     }
-    say_started(&node, config.name);
+    log_started(&node, config.name);
 
     let (ending, cause) = tokio::select! {
-        () = signals.stop() => (Ending::Told, None),
-        Some(()) = renewals.recv() => (Ending::Renewed, None),
-        cause = breaks.recv() => (Ending::Told, cause),
+        () = signals.stop() => (ShutdownReason::Stop, None),
+        Some(()) = renewals.recv() => (ShutdownReason::IdentityReset, None),
+        cause = breaks.recv() => (ShutdownReason::Stop, cause),
     };
-    if ending == Ending::Told {
-        supervision::stopping();
+    if ending == ShutdownReason::Stop {
+        supervision::notify_stopping();
     }
     supervised.abort();
     guests.stop().await;
@@ -213,10 +228,10 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<Ending> {
 }
 
 /// Publishes the port of the web UI in the node metadata, for every cluster that this node joins.
-async fn tell_web_port(mut memberships: watch::Receiver<Option<Arc<Membership>>>, port: u16) {
+async fn publish_web_port(mut memberships: watch::Receiver<Option<Arc<Membership>>>, port: u16) {
     loop {
         if let Some(membership) = &*memberships.borrow_and_update() {
-            membership.vitals.tell(|own| own.web_port = Some(port));
+            membership.vitals.update(|own| own.web_port = Some(port));
         }
         if memberships.changed().await.is_err() {
             return;
@@ -226,14 +241,13 @@ async fn tell_web_port(mut memberships: watch::Receiver<Option<Arc<Membership>>>
 
 /// Logs the node's name and addresses at startup, and warns if the configured name differs from its
 /// member name.
-fn say_started(node: &Node, configured: Option<NodeName>) {
+fn log_started(node: &Node, configured: Option<NodeName>) {
     let addresses: Vec<_> = node.addresses().iter().map(Address::to_string).collect();
     let is_member = node.membership().is_some();
-    if let Some(name) = configured.filter(|n| is_member && !one_name(n.as_str(), &node.name())) {
+    if let Some(name) = configured.filter(|n| is_member && !is_same_name(n.as_str(), &node.name()))
+    {
         let is = node.name();
-        warn!(
-            "{is} is this node's name in its cluster; `peerage rename {is} {name}` changes it"
-        );
+        warn!("{is} is this node's name in its cluster; `peerage rename {is} {name}` changes it");
     }
     let (id, boot) = (node.id().short(), node.boot());
     info!(node = node.name(), %id, boot, at = addresses.join(" "), "started");
@@ -253,7 +267,7 @@ fn certificate(
         Some((certificate, key)) => certs::Source::Files { certificate, key },
         None => {
             let node = node.clone();
-            certs::Source::Own(Box::new(move || names_of(&node, at)))
+            certs::Source::Own(Box::new(move || certificate_names(&node, at)))
         }
     };
     WebCertificate::new(source, kept, store, clock)
@@ -261,7 +275,7 @@ fn certificate(
 
 /// Returns the names and addresses at which browsers reach the web UI listening on `at`, the node's
 /// name first.
-fn names_of(node: &Node, at: Option<SocketAddr>) -> Vec<String> {
+fn certificate_names(node: &Node, at: Option<SocketAddr>) -> Vec<String> {
     let mut names = vec![node.name()];
     // A name with a `~` suffix, which disambiguates two nodes of the same name, is not a hostname.
     names.retain(|name| !name.contains('~'));

@@ -18,40 +18,40 @@ pub type Reload = Box<dyn FnMut() -> Result<String, String> + Send>;
 
 /// How the agent reacts to a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Meaning {
+enum SignalAction {
     /// Stop gracefully.
     Stop,
     /// Reload the configuration, or stop if the agent runs on a terminal, which has hung up.
     Hangup,
     /// Log the signal and continue.
-    Nothing,
+    Log,
     /// Ignore the signal: it accompanies a failure that is reported anyway.
-    Known,
+    Ignore,
 }
 
 /// The signals that the agent catches: those that would otherwise terminate it.
-const SIGNALS: [(&str, Signal, Meaning); 14] = [
-    ("SIGHUP", Signal::HUP, Meaning::Hangup),
-    ("SIGINT", Signal::INT, Meaning::Stop),
-    ("SIGQUIT", Signal::QUIT, Meaning::Stop),
-    ("SIGUSR1", Signal::USR1, Meaning::Nothing),
-    ("SIGUSR2", Signal::USR2, Meaning::Nothing),
-    ("SIGALRM", Signal::ALARM, Meaning::Nothing),
-    ("SIGTERM", Signal::TERM, Meaning::Stop),
-    ("SIGXCPU", Signal::XCPU, Meaning::Nothing),
+const SIGNALS: [(&str, Signal, SignalAction); 14] = [
+    ("SIGHUP", Signal::HUP, SignalAction::Hangup),
+    ("SIGINT", Signal::INT, SignalAction::Stop),
+    ("SIGQUIT", Signal::QUIT, SignalAction::Stop),
+    ("SIGUSR1", Signal::USR1, SignalAction::Log),
+    ("SIGUSR2", Signal::USR2, SignalAction::Log),
+    ("SIGALRM", Signal::ALARM, SignalAction::Log),
+    ("SIGTERM", Signal::TERM, SignalAction::Stop),
+    ("SIGXCPU", Signal::XCPU, SignalAction::Log),
     // With this caught, a write beyond the file size limit fails as on a full disk.
-    ("SIGXFSZ", Signal::XFSZ, Meaning::Known),
-    ("SIGVTALRM", Signal::VTALARM, Meaning::Nothing),
-    ("SIGIO", Signal::IO, Meaning::Nothing),
-    ("SIGSTKFLT", Signal::STKFLT, Meaning::Nothing),
-    ("SIGPROF", Signal::PROF, Meaning::Nothing),
+    ("SIGXFSZ", Signal::XFSZ, SignalAction::Ignore),
+    ("SIGVTALRM", Signal::VTALARM, SignalAction::Log),
+    ("SIGIO", Signal::IO, SignalAction::Log),
+    ("SIGSTKFLT", Signal::STKFLT, SignalAction::Log),
+    ("SIGPROF", Signal::PROF, SignalAction::Log),
     // The power is about to fail.
-    ("SIGPWR", Signal::POWER, Meaning::Stop),
+    ("SIGPWR", Signal::POWER, SignalAction::Stop),
 ];
 
 /// The signal handlers of this process.
 pub struct Signals {
-    caught: mpsc::Receiver<(&'static str, Meaning)>,
+    caught: mpsc::Receiver<(&'static str, SignalAction)>,
     reload: Reload,
     /// Whether the agent runs on a terminal, which may hang up.
     on_terminal: bool,
@@ -66,7 +66,7 @@ impl Signals {
         let (sender, caught) = mpsc::channel(SIGNALS.len());
         for (name, signal, meaning) in SIGNALS {
             let signal = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
-            tokio::spawn(pass_on(signal, name, meaning, sender.clone()));
+            tokio::spawn(forward(signal, name, meaning, sender.clone()));
         }
         Ok(Self { caught, reload, on_terminal: io::stderr().is_terminal() })
     }
@@ -75,26 +75,26 @@ impl Signals {
     pub async fn stop(&mut self) {
         while let Some((name, meaning)) = self.caught.recv().await {
             match meaning {
-                Meaning::Stop => return info!("{name}: stopping"),
-                Meaning::Hangup if self.on_terminal => {
+                SignalAction::Stop => return info!("{name}: stopping"),
+                SignalAction::Hangup if self.on_terminal => {
                     return info!("{name}: the terminal is gone; stopping");
                 }
-                Meaning::Hangup => match (self.reload)() {
-                    Ok(told) => info!("{name}: the configuration was reloaded: {told}"),
+                SignalAction::Hangup => match (self.reload)() {
+                    Ok(summary) => info!("{name}: the configuration was reloaded: {summary}"),
                     Err(error) => warn!("{name}: nothing is changed: {error}"),
                 },
-                Meaning::Known => {}
-                Meaning::Nothing => warn!("{name} is ignored"),
+                SignalAction::Ignore => {}
+                SignalAction::Log => warn!("{name} is ignored"),
             }
         }
     }
 }
 
-async fn pass_on(
+async fn forward(
     mut signal: unix::Signal,
     name: &'static str,
-    meaning: Meaning,
-    to: mpsc::Sender<(&'static str, Meaning)>,
+    meaning: SignalAction,
+    to: mpsc::Sender<(&'static str, SignalAction)>,
 ) {
     while signal.recv().await.is_some() {
         if to.send((name, meaning)).await.is_err() {

@@ -29,7 +29,7 @@ pub(super) async fn report(node: Arc<Node>) {
     loop {
         ticks.tick().await;
         if watchdog.is_some() {
-            match timeout(every, answers(&node)).await {
+            match timeout(every, ping_replica(&node)).await {
                 Ok(()) => notify(&[NotifyState::Watchdog]),
                 Err(_) => warn!("the replica does not answer; the watchdog is not fed"),
             }
@@ -43,11 +43,11 @@ pub(super) async fn report(node: Arc<Node>) {
 }
 
 /// Notifies systemd that the agent is stopping.
-pub(super) fn stopping() {
+pub(super) fn notify_stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
-async fn answers(node: &Node) {
+async fn ping_replica(node: &Node) {
     if let Some(membership) = node.membership() {
         // An error also counts as a response: the membership is just ending.
         let _ = membership.replica.read(|_| ()).await;
@@ -59,7 +59,7 @@ fn status(node: &Node) -> String {
         return node.notice().map_or_else(|| "standalone".into(), |notice| notice.message);
     };
     let roster = membership.roster();
-    let standings = membership.members.standings();
+    let standings = membership.members.statuses();
     let others = roster.current().filter(|member| member.id != membership.me);
     let (mut alive, mut not) = (1, 0);
     for member in others {
@@ -68,9 +68,8 @@ fn status(node: &Node) -> String {
             _ => not += 1,
         }
     }
-    let board = node.notices().board();
-    let notice =
-        board.borrow().standing().next().map(|(_, notice)| format!("; {}", notice.message));
+    let board = node.notices().subscribe();
+    let notice = board.borrow().active().next().map(|(_, notice)| format!("; {}", notice.message));
     format!("{}: {alive} alive, {not} not{}", roster.datacenter_name, notice.unwrap_or_default())
 }
 

@@ -4,8 +4,8 @@
 //! The demo calls them over their sockets like any user. However it ends (a signal, a failed step,
 //! a kill), the agents exit and the directory is removed.
 
-mod folder;
 mod node;
+mod temp_dir;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -19,15 +19,15 @@ use peerage_proto::api::invites::{CreateInvite, Uses};
 use peerage_proto::api::members::MemberState;
 use peerage_proto::api::node::{Create, Join};
 use peerage_proto::api::settings::SetFields;
-use peerage_proto::api::{HowLong, SOCKET_PATH_BYTES_MAX};
+use peerage_proto::api::{HumanDuration, SOCKET_PATH_BYTES_MAX};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use folder::Folder;
 use node::Node;
+use temp_dir::DemoTempDir;
 
 /// Timeout for one step, such as waiting until all nodes see each other alive.
-const STEP_BOUND: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Polling interval of a waiting step, and thus the resolution of the measured times.
 const POLL: Duration = Duration::from_millis(2);
@@ -59,7 +59,7 @@ pub fn run(options: Options) -> anyhow::Result<()> {
         let mut stop = StopSignal::new()?;
         let mut demo = Demo::new(options.nodes)?;
         let shown = tokio::select! {
-            shown = demo.show() => shown.map(|()| !options.once),
+            shown = demo.run_steps() => shown.map(|()| !options.once),
             () = stop.received() => Ok(false),
         };
         if let Err(error) = &shown {
@@ -67,7 +67,7 @@ pub fn run(options: Options) -> anyhow::Result<()> {
             demo.nodes.iter().for_each(Node::print_log_tail);
         }
         if matches!(shown, Ok(true)) {
-            demo.tell_how_to_talk().await?;
+            demo.print_usage().await?;
             stop.received().await;
         }
         demo.end().await;
@@ -79,12 +79,12 @@ pub fn run(options: Options) -> anyhow::Result<()> {
 #[derive(Debug)]
 struct Demo {
     nodes: Vec<Node>,
-    folder: Folder,
+    folder: DemoTempDir,
 }
 
 impl Demo {
     fn new(count: u32) -> anyhow::Result<Self> {
-        let folder = Folder::new().context("cannot create a temporary directory")?;
+        let folder = DemoTempDir::new().context("cannot create a temporary directory")?;
         let nodes: Vec<_> =
             (1..=count).map(|i| Node::new(&format!("pve-{i}"), folder.path())).collect();
         let longest = nodes.iter().map(|node| node.socket().as_os_str().len()).max();
@@ -98,74 +98,81 @@ impl Demo {
     }
 
     /// Runs all steps in order.
-    async fn show(&mut self) -> anyhow::Result<()> {
+    async fn run_steps(&mut self) -> anyhow::Result<()> {
         let count = self.nodes.len();
-        say(format_args!("{count} agents on this host, in {}", self.folder.path().display()));
+        print_line(format_args!(
+            "{count} agents on this host, in {}",
+            self.folder.path().display()
+        ));
 
-        let clock = Clock::started();
+        let clock = StepTimer::start();
         for node in &mut self.nodes {
             node.start()?;
         }
-        within("all agents answer", try_join_all(self.nodes.iter_mut().map(Node::ready))).await?;
+        with_step_timeout(
+            "all agents answer",
+            try_join_all(self.nodes.iter_mut().map(Node::wait_ready)),
+        )
+        .await?;
         let all = names(&self.nodes);
-        clock.step("start", format_args!("the agents {} answer", listed(&all)));
+        clock.step("start", format_args!("the agents {} answer", format_names(&all)));
 
         let [founder, others @ ..] = &self.nodes[..] else { bail!("a demo takes two agents") };
-        let clock = Clock::started();
+        let clock = StepTimer::start();
         founder.client().call(&Create { name: DATA_CENTER.to_owned() }).await?;
         let what = format_args!("{} creates the cluster {DATA_CENTER:?}", founder.name());
         clock.step("create", what);
 
-        let clock = Clock::started();
+        let clock = StepTimer::start();
         let for_all = CreateInvite { uses: Uses::Any, ..CreateInvite::default() };
         let invite = founder.client().call(&for_all).await?;
         clock.step(
             "invite",
-            format_args!("{} makes a token: {}", founder.name(), cut(&invite.token)),
+            format_args!("{} makes a token: {}", founder.name(), abbreviate(&invite.token)),
         );
 
-        let clock = Clock::started();
+        let clock = StepTimer::start();
         let joins = others.iter().map(|node| join(node, &invite.token));
-        within("all join", try_join_all(joins)).await?;
-        clock.step("join", format_args!("{} join with it, all at once", listed(&all[1..])));
-        see(&self.nodes, &all, MemberState::Alive).await?;
+        with_step_timeout("all join", try_join_all(joins)).await?;
+        clock.step("join", format_args!("{} join with it, all at once", format_names(&all[1..])));
+        wait_for_state(&self.nodes, &all, MemberState::Alive).await?;
         clock.step("members", "every node sees every node alive");
 
         let writer = &others[0];
         self.set_and_read(writer, DOCUMENTS[0], &self.nodes).await?;
 
-        self.lose_the_founder_and_go_on().await?;
-        self.bring_the_founder_back().await
+        self.kill_founder_and_write().await?;
+        self.restart_founder().await
     }
 
     /// Kills the first node. The others detect it and write without it.
-    async fn lose_the_founder_and_go_on(&mut self) -> anyhow::Result<()> {
-        let clock = Clock::started();
+    async fn kill_founder_and_write(&mut self) -> anyhow::Result<()> {
+        let clock = StepTimer::start();
         self.nodes[0].kill().await?;
         let founder = self.nodes[0].name();
         clock.step("kill", format_args!("{founder}, the founder, is killed (SIGKILL)"));
         let others = &self.nodes[1..];
-        see(others, &[founder], MemberState::Down).await?;
-        clock.step("down", format_args!("{} see it down", listed(&names(others))));
+        wait_for_state(others, &[founder], MemberState::Down).await?;
+        clock.step("down", format_args!("{} see it down", format_names(&names(others))));
         let writer = others.last().expect("a demo has two agents at least");
         self.set_and_read(writer, DOCUMENTS[1], others).await
     }
 
     /// Restarts the first node with its data on disk, and waits until it has caught up.
-    async fn bring_the_founder_back(&mut self) -> anyhow::Result<()> {
-        let clock = Clock::started();
+    async fn restart_founder(&mut self) -> anyhow::Result<()> {
+        let clock = StepTimer::start();
         self.nodes[0].start()?;
-        within("the founder answers", self.nodes[0].ready()).await?;
+        with_step_timeout("the founder answers", self.nodes[0].wait_ready()).await?;
         let founder = &self.nodes[0];
         clock.step("return", format_args!("{} is started again, with no token", founder.name()));
         let found = self.nodes.last().expect("a demo has agents").fields(DOCUMENTS[1]).await?;
-        until("the founder has caught up", async || {
+        poll_until("the founder has caught up", async || {
             Ok(founder.fields(DOCUMENTS[1]).await? == found)
         })
         .await?;
         let what = format_args!("it reads {} that it missed", DOCUMENTS[1]);
         clock.step("caught up", what);
-        see(&self.nodes, &names(&self.nodes), MemberState::Alive).await?;
+        wait_for_state(&self.nodes, &names(&self.nodes), MemberState::Alive).await?;
         clock.step("members", "every node sees every node alive");
         Ok(())
     }
@@ -183,10 +190,10 @@ impl Demo {
         ]);
         let set = SetFields { path: path.to_owned(), set: fields, ..SetFields::default() };
         let wanted = Some(set.set.clone());
-        let clock = Clock::started();
+        let clock = StepTimer::start();
         writer.client().call(&set).await?;
         clock.step("set", format_args!("{} sets {path}; it is on its disk", writer.name()));
-        until("every node reads the document", async || {
+        poll_until("every node reads the document", async || {
             for reader in readers {
                 if reader.fields(path).await? != wanted {
                     return Ok(false);
@@ -195,30 +202,30 @@ impl Demo {
             Ok(true)
         })
         .await?;
-        clock.step("read", format_args!("{} read the same", listed(&names(readers))));
+        clock.step("read", format_args!("{} read the same", format_names(&names(readers))));
         Ok(())
     }
 
-    async fn tell_how_to_talk(&self) -> anyhow::Result<()> {
+    async fn print_usage(&self) -> anyhow::Result<()> {
         let binary = std::env::current_exe()?;
-        say(
+        print_line(
             "\nThe agents stay up. Open the web UI of any (each link signs you in once, within \
              five minutes;",
         );
-        say("the certificate is the agent's own, so the browser warns):");
+        print_line("the certificate is the agent's own, so the browser warns):");
         for node in &self.nodes {
             // If a node's port was taken in the meantime, it has no web UI. Skip it.
             if let Ok(link) = node.client().call(&MakeLink {}).await {
-                say(format_args!("  {}  {}", node.name(), link.url));
+                print_line(format_args!("  {}  {}", node.name(), link.url));
             }
         }
-        say("or talk to each of them:");
+        print_line("or talk to each of them:");
         for node in &self.nodes {
             let socket = node.socket().display();
-            say(format_args!("  {} --socket {socket} members", binary.display()));
+            print_line(format_args!("  {} --socket {socket} members", binary.display()));
         }
-        say("and try invite, settings set, remove, or --help.");
-        say("Ctrl-C stops them all.");
+        print_line("and try invite, settings set, remove, or --help.");
+        print_line("Ctrl-C stops them all.");
         Ok(())
     }
 
@@ -235,8 +242,8 @@ async fn join(node: &Node, token: &str) -> anyhow::Result<()> {
 }
 
 /// Waits until each of `nodes` sees all the named members in `state`.
-async fn see(nodes: &[Node], names: &[&str], state: MemberState) -> anyhow::Result<()> {
-    until(&format!("all see {} {state}", listed(names)), async || {
+async fn wait_for_state(nodes: &[Node], names: &[&str], state: MemberState) -> anyhow::Result<()> {
+    poll_until(&format!("all see {} {state}", format_names(names)), async || {
         for node in nodes {
             let members = node.members().await?;
             let is = |name: &&str| members.iter().any(|m| m.name == **name && m.state == state);
@@ -249,12 +256,12 @@ async fn see(nodes: &[Node], names: &[&str], state: MemberState) -> anyhow::Resu
     .await
 }
 
-/// Polls until `look` returns true, for at most [`STEP_BOUND`].
-async fn until(
+/// Polls until `look` returns true, for at most [`STEP_TIMEOUT`].
+async fn poll_until(
     what: &str,
     mut look: impl AsyncFnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
-    within(what, async {
+    with_step_timeout(what, async {
         while !look().await? {
             tokio::time::sleep(POLL).await;
         }
@@ -264,24 +271,27 @@ async fn until(
 }
 
 /// Awaits `work` with the step timeout.
-async fn within<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    match tokio::time::timeout(STEP_BOUND, work).await {
+async fn with_step_timeout<T>(
+    what: &str,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    match tokio::time::timeout(STEP_TIMEOUT, work).await {
         Ok(done) => done,
-        Err(_) => bail!("not within {}: {what}", HowLong(STEP_BOUND)),
+        Err(_) => bail!("not within {}: {what}", HumanDuration(STEP_TIMEOUT)),
     }
 }
 
 /// A stopwatch that prints each step with the elapsed time.
-struct Clock(Instant);
+struct StepTimer(Instant);
 
-impl Clock {
-    fn started() -> Self {
+impl StepTimer {
+    fn start() -> Self {
         Self(Instant::now())
     }
 
     fn step(&self, word: &str, what: impl std::fmt::Display) {
         let took_ms = self.0.elapsed().as_secs_f64() * 1000.0;
-        say(format_args!("  {took_ms:>8.1} ms  {word:<10} {what}"));
+        print_line(format_args!("  {took_ms:>8.1} ms  {word:<10} {what}"));
     }
 }
 
@@ -310,7 +320,7 @@ fn names(nodes: &[Node]) -> Vec<&str> {
 }
 
 /// Formats a list of names, abbreviating a long one as a range.
-fn listed(names: &[&str]) -> String {
+fn format_names(names: &[&str]) -> String {
     match names {
         [first, .., last] if names.len() > 4 => format!("{first} to {last}"),
         _ => names.join(", "),
@@ -318,13 +328,13 @@ fn listed(names: &[&str]) -> String {
 }
 
 /// Abbreviates a token for display.
-fn cut(token: &str) -> String {
+fn abbreviate(token: &str) -> String {
     let shown: String = token.chars().take(24).collect();
     format!("{shown}... ({} characters)", token.len())
 }
 
 /// Prints and flushes a line. A closed stdout is ignored.
-fn say(line: impl std::fmt::Display) {
+fn print_line(line: impl std::fmt::Display) {
     let mut stdout = io::stdout().lock();
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());
 }
@@ -334,9 +344,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_names_are_cut_in_the_middle() {
-        assert_eq!(listed(&["a"]), "a");
-        assert_eq!(listed(&["a", "b", "c", "d"]), "a, b, c, d");
-        assert_eq!(listed(&["a", "b", "c", "d", "e"]), "a to e");
+    fn long_name_lists_are_abbreviated() {
+        assert_eq!(format_names(&["a"]), "a");
+        assert_eq!(format_names(&["a", "b", "c", "d"]), "a, b, c, d");
+        assert_eq!(format_names(&["a", "b", "c", "d", "e"]), "a to e");
     }
 }

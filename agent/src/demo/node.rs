@@ -19,7 +19,7 @@ use super::POLL;
 use crate::cli::Client;
 
 /// Timeout for a graceful stop, after which the agent is killed.
-const STOP_BOUND: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of log lines shown per agent after a failed step.
 const LOG_TAIL_LINES: usize = 20;
@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// Waits until the agent responds, and records its port.
-    pub(super) async fn ready(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn wait_ready(&mut self) -> anyhow::Result<()> {
         let client = self.client();
         let child = self.child.as_mut().context("it was not started")?;
         let status = loop {
@@ -132,7 +132,7 @@ impl Node {
             // It may have exited already.
             let _ = kill_process(pid, Signal::TERM);
         }
-        if tokio::time::timeout(STOP_BOUND, child.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
             let _ = child.kill().await;
         }
     }

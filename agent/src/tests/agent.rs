@@ -23,23 +23,23 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{DEADLINE, Reply, Said, exchange, request, run_on, until};
+use super::{CliOutput, DEADLINE, Reply, exchange, request, run_on, until};
 use crate::access::{Rights, SignIn};
-use crate::api::{self, Calls, Form, Serve, WebStanding};
+use crate::api::{self, Calls, ReplyShape, Serve, WebStatus};
 use crate::apply::Programs;
 use crate::certs::{self, WebCertificate};
 use crate::cli::Terminal;
-use crate::daemon::{Assembled, Ground, assemble};
-use crate::engines::Places;
+use crate::daemon::{AssembledAgent, HostEnv, assemble};
+use crate::engines::EnginePaths;
 use crate::guests::Guests;
-use crate::hands::Hands;
+use crate::helper::HelperClient;
 use crate::host::clock::Clock;
-use crate::host::links::{LinksHandle, Wishes};
+use crate::host::links::{LinkInputs, LinksHandle};
 use crate::http::{self, Socket};
-use crate::membership::vitals::host::Sample;
+use crate::membership::node_meta::host::Sample;
 use crate::mesh::Underlay;
-use crate::node::{KeyPlace, Node, OwnName};
-use crate::store::{Image, MemoryDisk, Store};
+use crate::node::{KeyLocation, Node, OwnName};
+use crate::store::{MemoryDisk, RecoveredState, Store};
 use crate::web;
 
 /// The configuration layer that is reported as the source of an agent's link.
@@ -63,7 +63,7 @@ pub(super) struct Agent {
     pub(super) web: SocketAddr,
     served: api::Agent,
     /// Cancels the tasks that keep running while the socket is closed.
-    whole_life: CancellationToken,
+    lifetime: CancellationToken,
     shutdown: CancellationToken,
     serving: Option<JoinHandle<()>>,
     /// Receives the identity resets on which a daemon would restart. Held only to keep the channel
@@ -75,18 +75,18 @@ pub(super) struct Agent {
 impl Agent {
     /// Starts a standalone agent.
     pub(super) async fn start() -> Self {
-        Self::start_for("/no/such/file".into()).await
+        Self::start_with_groups("/no/such/file".into()).await
     }
 
     /// Starts an agent on a host whose groups are in the file `groups`.
-    pub(super) async fn start_for(groups: PathBuf) -> Self {
-        Self::named("pve-1", groups, Variant::Plain).await
+    pub(super) async fn start_with_groups(groups: PathBuf) -> Self {
+        Self::start_named("pve-1", groups, Variant::Plain).await
     }
 
     /// Starts an agent that has created the cluster `lab`.
     pub(super) async fn founder() -> Self {
         let agent = Self::start().await;
-        agent.do_it("create lab").await;
+        agent.run_ok("create lab").await;
         agent
     }
 
@@ -100,57 +100,57 @@ impl Agent {
 
     /// Starts another agent and joins it to this one's cluster. Both see all members alive.
     pub(super) async fn with_member(&self, name: &str) -> Self {
-        self.admit(Self::named(name, PathBuf::new(), Variant::Plain).await).await
+        self.admit(Self::start_named(name, PathBuf::new(), Variant::Plain).await).await
     }
 
     /// Like [`with_member`](Self::with_member), but the other agent does not support forwarded
     /// calls.
     pub(super) async fn with_older_member(&self, name: &str) -> Self {
-        self.admit(Self::named(name, PathBuf::new(), Variant::Older).await).await
+        self.admit(Self::start_named(name, PathBuf::new(), Variant::Older).await).await
     }
 
     /// Like [`with_member`](Self::with_member), but the other agent has the stopped guest `lxc:web`.
     pub(super) async fn with_host_of_guest(&self, name: &str) -> Self {
-        self.admit(Self::named(name, PathBuf::new(), Variant::WithGuest).await).await
+        self.admit(Self::start_named(name, PathBuf::new(), Variant::WithGuest).await).await
     }
 
     async fn admit(&self, joiner: Self) -> Self {
-        let token = self.do_it("invite").await.out;
-        joiner.do_it(&format!("join {}", token.trim())).await;
+        let token = self.run_ok("invite").await.out;
+        joiner.run_ok(&format!("join {}", token.trim())).await;
         let members = joiner.node.membership().unwrap().roster().count();
         for agent in [self, &joiner] {
-            agent.sees(members, "alive").await;
+            agent.wait_for_members(members, "alive").await;
         }
         joiner
     }
 
-    async fn named(name: &str, groups: PathBuf, variant: Variant) -> Self {
+    async fn start_named(name: &str, groups: PathBuf, variant: Variant) -> Self {
         let folder = tempfile::tempdir().unwrap();
         // Another user must be able to reach the socket.
         std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let (replaced, renewals) = mpsc::channel(1);
-        let place = KeyPlace { folder: folder.path().to_owned(), replaced };
-        let (Assembled { node, calls, dispatches, challenges, inquiries, .. }, links, store) =
-            assembled(name, place).await;
+        let place = KeyLocation { folder: folder.path().to_owned(), replaced };
+        let (AssembledAgent { node, calls, dispatches, challenges, inquiries, .. }, links, store) =
+            assemble_in_memory(name, place).await;
         let rights = Rights::new(node.clone(), "peerage".into(), groups);
         let source = certs::Source::Own(Box::new(|| vec!["localhost".into(), "127.0.0.1".into()]));
         let certificate = WebCertificate::new(source, None, store, Clock::start());
         let listener = http::bind_web((Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
         let web = listener.local_addr().unwrap();
-        let standing = WebStanding::Serving { address: web, certificate: certificate.clone() };
+        let standing = WebStatus::Serving { address: web, certificate: certificate.clone() };
         let sign_in = SignIn::new(node.clone(), rights);
-        let hands = Hands::at(folder.path().join("hands.sock"));
-        let programs = Programs::new(None, None, hands.clone(), folder.path());
-        let mut places: Places = Engine::ALL.map(|engine| (engine, None)).into();
+        let helper = HelperClient::at(folder.path().join("hands.sock"));
+        let programs = Programs::new(None, None, helper.clone(), folder.path());
+        let mut places: EnginePaths = Engine::ALL.map(|engine| (engine, None)).into();
         if variant == Variant::WithGuest {
             std::fs::create_dir_all(folder.path().join("lxc/web")).unwrap();
             std::fs::write(folder.path().join("lxc/web/config"), "").unwrap();
             places.insert(Engine::Lxc, Some(folder.path().join("lxc")));
         }
-        let guests = Guests::spawn(node.clone(), places, hands.clone(), folder.path(), inquiries);
+        let guests = Guests::spawn(node.clone(), places, helper.clone(), folder.path(), inquiries);
         let certs = certs::Certs::spawn(
             node.clone(),
-            hands,
+            helper,
             folder.path(),
             certificate.clone(),
             challenges,
@@ -165,25 +165,26 @@ impl Agent {
             guests,
         );
         let meter = crate::monitoring::meter(served.clone());
-        programs.keep(&node, served.sign_in().rights(), meter, dispatches);
+        programs.start(&node, served.sign_in().rights(), meter, dispatches);
         let whole_life = CancellationToken::new();
         let pages = web::pages(served.clone());
         let router = http::router(served.clone(), pages, whole_life.clone());
         if variant != Variant::Older {
             tokio::spawn(http::serve_calls(calls, router.clone(), whole_life.clone()));
         } else {
-            tokio::spawn(know_no(calls));
+            tokio::spawn(decline_calls(calls));
         }
         let proxies = [].into();
         let listening = http::Web { listener, certificate, proxies };
-        let guarded = http::guarded(router, &["https://dc.example.org".to_owned()]).unwrap();
+        let guarded =
+            http::with_security_layers(router, &["https://dc.example.org".to_owned()]).unwrap();
         tokio::spawn(http::serve_web(listening, guarded, whole_life.clone()));
         let mut agent = Self {
             served,
             node,
             web,
             socket: folder.path().join("peerage.sock"),
-            whole_life,
+            lifetime: whole_life,
             shutdown: CancellationToken::new(),
             serving: None,
             _renewals: renewals,
@@ -193,7 +194,7 @@ impl Agent {
         agent
     }
 
-    /// Opens the socket, or reopens it after [`hang_up`](Self::hang_up).
+    /// Opens the socket, or reopens it after [`close_socket`](Self::close_socket).
     pub(super) async fn serve(&mut self) {
         self.shutdown = CancellationToken::new();
         let socket = Socket::bind(&self.socket).await.unwrap();
@@ -204,7 +205,7 @@ impl Agent {
     }
 
     /// Closes the socket like a stopping agent. The node keeps running.
-    pub(super) async fn hang_up(&mut self) {
+    pub(super) async fn close_socket(&mut self) {
         self.shutdown.cancel();
         let serving = self.serving.take().expect("it is served before it hangs up");
         tokio::time::timeout(DEADLINE, serving).await.expect("it stops in time").unwrap();
@@ -212,14 +213,14 @@ impl Agent {
 
     /// Stops the agent gracefully.
     pub(super) async fn stop(mut self) {
-        self.hang_up().await;
+        self.close_socket().await;
         self.node.stop().await;
     }
 
     /// Calls an operation directly as root, bypassing the socket.
-    pub(super) async fn ask_inside<O>(&self, operation: O) -> api::Reply<O>
+    pub(super) async fn call_as_root<O>(&self, operation: O) -> api::Reply<O>
     where
-        O: Operation<Answer: Form>,
+        O: Operation<Answer: ReplyShape>,
         api::Agent: Serve<O>,
     {
         let root = Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None };
@@ -227,7 +228,7 @@ impl Agent {
     }
 
     /// Merges a concurrent write of a field by `other`, which creates a conflict.
-    pub(super) async fn is_contradicted_by(
+    pub(super) async fn inject_conflict(
         &self,
         other: &Self,
         path: &str,
@@ -247,10 +248,10 @@ impl Agent {
     }
 
     /// Waits until the agent sees `count` members in `state`.
-    pub(super) async fn sees(&self, count: usize, state: &str) {
+    pub(super) async fn wait_for_members(&self, count: usize, state: &str) {
         let seen = async {
             loop {
-                let status = self.do_it("status --json").await.json();
+                let status = self.run_ok("status --json").await.json();
                 if status["members"][state] == count {
                     return;
                 }
@@ -262,14 +263,14 @@ impl Agent {
     }
 
     /// Waits until this agent has the same access-control state as `other`.
-    pub(super) async fn hears_of_access(&self, other: &Self) {
+    pub(super) async fn wait_for_access_sync(&self, other: &Self) {
         let access =
             |agent: &Self| agent.node.membership().unwrap().replica.views().borrow().access.clone();
         until("both know the same rights", || access(self) == access(other)).await;
     }
 
     /// Waits until `count` clients watch the settings, not counting the agent's own consumers.
-    pub(super) async fn is_watched_by(&self, count: usize) {
+    pub(super) async fn wait_for_watchers(&self, count: usize) {
         until("the watchers are there", || self.node.changes().followers() == count + 1).await;
     }
 
@@ -279,19 +280,19 @@ impl Agent {
     }
 
     /// Runs a command with empty stdin and asserts that it succeeds.
-    pub(super) async fn do_it(&self, words: &str) -> Said {
-        let said = self.run(words).await;
-        assert_eq!(said.exit, peerage_proto::api::Exit::Done, "{words}: {said:?}");
-        said
+    pub(super) async fn run_ok(&self, words: &str) -> CliOutput {
+        let output = self.run(words).await;
+        assert_eq!(output.exit, peerage_proto::api::Exit::Done, "{words}: {output:?}");
+        output
     }
 
     /// Runs a command with empty stdin.
-    pub(super) async fn run(&self, words: &str) -> Said {
+    pub(super) async fn run(&self, words: &str) -> CliOutput {
         self.run_with(words, "", Terminal::default()).await
     }
 
     /// Runs a command. Arguments are split at spaces.
-    pub(super) async fn run_with(&self, words: &str, input: &str, terminal: Terminal) -> Said {
+    pub(super) async fn run_with(&self, words: &str, input: &str, terminal: Terminal) -> CliOutput {
         let words: Vec<&str> = words.split(' ').filter(|word| !word.is_empty()).collect();
         run_on(&self.socket, &words, input, terminal).await
     }
@@ -304,13 +305,13 @@ impl Agent {
     }
 
     /// Sends a request with a body that may be empty.
-    pub(super) async fn ask(&self, line: &str, body: &str) -> Reply {
+    pub(super) async fn request(&self, line: &str, body: &str) -> Reply {
         self.send(request(line, &[], body)).await
     }
 
     /// Sends a request and returns the response status. Uses no blocking thread, which would stall
     /// tokio's paused clock.
-    pub(super) async fn ask_here(&self, line_and_body: &str) -> u16 {
+    pub(super) async fn request_status(&self, line_and_body: &str) -> u16 {
         let mut words = line_and_body.splitn(3, ' ');
         let line = [words.next(), words.next()].map(Option::unwrap_or_default).join(" ");
         let request = request(&line, &[], words.next().unwrap_or_default());
@@ -343,21 +344,24 @@ impl Agent {
 impl Drop for Agent {
     fn drop(&mut self) {
         self.shutdown.cancel();
-        self.whole_life.cancel();
+        self.lifetime.cancel();
     }
 }
 
 /// Declines all calls, like a mesh that does not know the stream kind.
-async fn know_no(mut calls: Calls) {
+async fn decline_calls(mut calls: Calls) {
     while let Some(call) = calls.next().await {
         call.decline(StreamCode::UnknownKind);
     }
 }
 
 /// Assembles an agent like the daemon does, on an in-memory disk and a loopback port.
-async fn assembled(name: &str, place: KeyPlace) -> (Assembled, LinksHandle, Store) {
+async fn assemble_in_memory(
+    name: &str,
+    place: KeyLocation,
+) -> (AssembledAgent, LinksHandle, Store) {
     let backups = place.folder.join("backup");
-    let (store, owner) = Store::over(MemoryDisk::default(), backups);
+    let (store, owner) = Store::with_disk(MemoryDisk::default(), backups);
     tokio::spawn(owner.serve(|| Duration::ZERO));
     let clock = Clock::start();
     let underlay = Underlay::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -369,10 +373,10 @@ async fn assembled(name: &str, place: KeyPlace) -> (Assembled, LinksHandle, Stor
         name: None,
     };
     let configured = Some((vec![link], LAYER.to_owned()));
-    let wishes = Wishes { configured, kept: None, bound };
-    let links = LinksHandle::spawn(wishes, store.clone(), clock);
-    let ground = Ground {
-        connections: peerage_proto::overlay::KEPT_MAX,
+    let link_sources = LinkInputs { configured, kept: None, bound };
+    let links = LinksHandle::spawn(link_sources, store.clone(), clock);
+    let env = HostEnv {
+        connections: peerage_proto::overlay::ACTIVE_VIEW_MAX,
         key: Keypair::from_seed(rand::random()),
         name: OwnName::Given(name.parse().unwrap()),
         addresses: links.addresses(),
@@ -382,8 +386,8 @@ async fn assembled(name: &str, place: KeyPlace) -> (Assembled, LinksHandle, Stor
         underlay,
         bind: Arc::new(Underlay::bind),
         store: store.clone(),
-        image: Image::default(),
+        image: RecoveredState::default(),
         key_place: Some(place),
     };
-    (assemble(ground).await.unwrap(), links, store)
+    (assemble(env).await.unwrap(), links, store)
 }

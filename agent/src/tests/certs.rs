@@ -14,17 +14,17 @@ use super::commands::TERMINAL;
 use super::{DEADLINE, until};
 
 #[tokio::test]
-async fn a_certificate_is_followed_to_all_nodes_renewed_on_one_and_removed() {
+async fn cert_is_deployed_renewed_on_one_node_and_removed() {
     let (first, _second) = Agent::pair().await;
     assert_eq!(first.run("ca show").await.exit, Exit::NotFound);
-    first.do_it("ca init").await;
-    assert!(first.do_it("ca export").await.out.starts_with("-----BEGIN CERTIFICATE-----"));
+    first.run_ok("ca init").await;
+    assert!(first.run_ok("ca export").await.out.starts_with("-----BEGIN CERTIFICATE-----"));
 
-    let added = first.do_it("cert add db {node}.db.internal --ca internal").await;
+    let added = first.run_ok("cert add db {node}.db.internal --ca internal").await;
     assert!(added.out.is_empty() && added.err.contains("on 2 of 2 nodes"), "{added:?}");
-    let before = first.do_it("cert show db").await.out;
+    let before = first.run_ok("cert show db").await.out;
     assert!(before.contains("pve-2.db.internal") && before.contains("all done"), "{before}");
-    let renewed = first.do_it("cert renew db --on pve-2 --json").await.json();
+    let renewed = first.run_ok("cert renew db --on pve-2 --json").await.json();
     for instance in renewed["instances"].as_array().unwrap() {
         let is_kept = before.contains(instance["leaf"]["serial"].as_str().unwrap());
         assert_eq!(is_kept, instance["node"] == "pve-1", "{renewed}");
@@ -32,7 +32,7 @@ async fn a_certificate_is_followed_to_all_nodes_renewed_on_one_and_removed() {
 
     let foreign = first.run("cert add bank bank.example.com --ca internal").await;
     assert!(foreign.exit == Exit::Refused && foreign.err.contains("--permit"), "{foreign:?}");
-    first.do_it("cert remove db").await;
+    first.run_ok("cert remove db").await;
     assert_eq!(first.run("cert show db").await.exit, Exit::NotFound);
 }
 
@@ -40,9 +40,9 @@ async fn a_certificate_is_followed_to_all_nodes_renewed_on_one_and_removed() {
 /// must not report its certificate as failing, which would make `cert add` on the other node exit
 /// with 1.
 #[tokio::test]
-async fn a_member_that_is_about_to_get_the_key_of_the_ca_reports_no_failure() {
+async fn member_awaiting_the_ca_key_reports_no_failure() {
     let (first, second) = Agent::pair().await;
-    first.do_it("ca init").await;
+    first.run_ok("ca init").await;
 
     let is_deployed = || {
         let catalog = second.node.membership().unwrap().replica.views().borrow().certs.clone();
@@ -50,17 +50,17 @@ async fn a_member_that_is_about_to_get_the_key_of_the_ca_reports_no_failure() {
     };
     until("both nodes have their certificates", is_deployed).await;
 
-    let events = second.do_it("events").await.out;
+    let events = second.run_ok("events").await.out;
     assert!(events.contains("was issued") && !events.contains("cannot open"), "{events}");
 }
 
 #[tokio::test]
-async fn the_page_offers_another_root_when_a_node_goes_during_a_rotation() {
+async fn removal_during_rotation_offers_another_root() {
     let (first, second) = Agent::pair().await;
-    first.do_it("ca init").await;
-    first.do_it("cert add db db.internal --ca internal").await;
-    first.do_it("ca rotate").await;
-    let who = first.signed_in().await;
+    first.run_ok("ca init").await;
+    first.run_ok("cert add db db.internal --ca internal").await;
+    first.run_ok("ca rotate").await;
+    let who = first.sign_in_as_root().await;
     let offers = async || {
         let page = first.page("/ca", &who).await.body;
         ["value=\"rotate\"", "href=\"/ca/finish\""].map(|offer| page.contains(offer))
@@ -68,20 +68,20 @@ async fn the_page_offers_another_root_when_a_node_goes_during_a_rotation() {
     assert_eq!(offers().await, [false, true]);
 
     second.stop().await;
-    first.do_it("remove pve-2 --force").await;
+    first.run_ok("remove pve-2 --force").await;
 
     assert_eq!(offers().await, [true, false]);
-    assert!(first.do_it("ca show").await.err.contains("can still sign"));
-    first.do_it("ca rotate").await;
+    assert!(first.run_ok("ca show").await.err.contains("can still sign"));
+    first.run_ok("ca rotate").await;
     assert_eq!(offers().await, [false, true]);
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_not_deployed_fails_its_command_and_stands_in_the_inbox() {
+async fn undeployed_cert_fails_the_command_and_is_listed() {
     let agent = with_ca().await;
     let added = agent.run("cert add db db.internal --ca internal folder=/etc/ssl/db --json").await;
     assert_eq!((added.exit, &added.json()["state"]), (Exit::Failed, &json!("undeployed")));
-    let who = agent.signed_in().await;
+    let who = agent.sign_in_as_root().await;
     for path in ["/", "/certs"] {
         let page = agent.page(path, &who).await.body;
         assert!(page.contains("The certificate db is issued, not deployed"), "{page}");
@@ -89,11 +89,11 @@ async fn a_certificate_that_is_not_deployed_fails_its_command_and_stands_in_the_
 }
 
 #[tokio::test]
-async fn a_plan_tells_the_days_and_nothing_final_is_done_unasked() {
+async fn plan_shows_days_and_final_actions_need_confirming() {
     let agent = Agent::founder().await;
-    let plan = agent.do_it("cert plan hosts {node}.example.org --count 1000").await.out;
+    let plan = agent.run_ok("cert plan hosts {node}.example.org --count 1000").await.out;
     assert!(plan.contains("133 days") && plan.contains("*.example.org"), "{plan}");
-    assert_eq!(agent.do_it("cert list --json").await.json(), json!([]));
+    assert_eq!(agent.run_ok("cert list --json").await.json(), json!([]));
     for words in ["cert revoke hosts", "acme account deactivate le"] {
         assert!(agent.run(words).await.err.contains("--yes"), "{words}");
         assert!(
@@ -105,31 +105,31 @@ async fn a_plan_tells_the_days_and_nothing_final_is_done_unasked() {
 }
 
 #[tokio::test]
-async fn the_secret_of_a_plugin_is_never_shown_and_outlasts_an_edit() {
+async fn plugin_secret_is_hidden_and_survives_an_edit() {
     let agent = Agent::founder().await;
     let add = "acme plugin add dns rfc2136 server=ns.example.org key-name=acme key=-";
     assert_eq!(agent.run_with(add, "aHVudGVyMg==", Default::default()).await.exit, Exit::Done);
-    let who = agent.signed_in().await;
+    let who = agent.sign_in_as_root().await;
     let form = "name=dns&type=rfc2136&field=key&was=&value=&field=server-port&was=&value=5353";
     assert_eq!(agent.post("/acme/edit-plugin", &who, form).await.status, 303);
     let page = agent.page("/acme/edit-plugin?name=dns", &who).await.body;
-    for shown in [page, agent.do_it("acme plugin list").await.out] {
+    for shown in [page, agent.run_ok("acme plugin list").await.out] {
         assert!(shown.contains("5353") && !shown.contains("aHVudGVy"), "{shown}");
     }
-    assert!(agent.do_it("settings get acme/plugins/dns --reveal").await.out.contains("aHVudGVy"));
+    assert!(agent.run_ok("settings get acme/plugins/dns --reveal").await.out.contains("aHVudGVy"));
 }
 
 #[tokio::test]
-async fn the_folders_of_three_programs_are_recognised_and_imported() {
+async fn import_recognises_certbot_acme_sh_and_pve() {
     let agent = Agent::founder().await;
     let root = agent.folder();
-    lay(&root.join("certbot/live/shop.example.org"), "fullchain.pem", "privkey.pem");
+    write_cert_files(&root.join("certbot/live/shop.example.org"), "fullchain.pem", "privkey.pem");
     fs::write(root.join("certbot/live/README"), "").unwrap();
     for folder in ["acme.sh/*.example.org", "acme.sh/*.example.org_ecc"] {
-        lay(&root.join(folder), "fullchain.cer", "*.example.org.key");
+        write_cert_files(&root.join(folder), "fullchain.cer", "*.example.org.key");
     }
     for folder in ["pve/nodes/here", "pve/nodes/there"] {
-        lay(&root.join(folder), "pveproxy-ssl.pem", "pveproxy-ssl.key");
+        write_cert_files(&root.join(folder), "pveproxy-ssl.pem", "pveproxy-ssl.key");
     }
     symlink("nodes/here", root.join("pve/local")).unwrap();
     let import = async |rest: &str| {
@@ -139,7 +139,7 @@ async fn the_folders_of_three_programs_are_recognised_and_imported() {
     assert_eq!(import("certbot --dry-run").await.json()[0]["program"], "certbot");
     assert_eq!(import("acme.sh --name both").await.exit, Exit::Usage);
     assert_eq!(import("").await.exit, Exit::NotFound);
-    assert_eq!(agent.do_it("cert list --json").await.json(), json!([]));
+    assert_eq!(agent.run_ok("cert list --json").await.json(), json!([]));
     for (rest, expected) in [
         ("certbot", &["shop.example.org"][..]),
         ("acme.sh", &["wildcard.example.org", "wildcard.example.org-2"]),
@@ -147,20 +147,20 @@ async fn the_folders_of_three_programs_are_recognised_and_imported() {
         ("pve/nodes/there --name other", &["other"]),
     ] {
         assert_eq!(names(&import(rest).await.json()), expected);
-        shows(&agent, &format!("cert show {}", expected[0]), "all done").await;
+        wait_for_output(&agent, &format!("cert show {}", expected[0]), "all done").await;
     }
 
     // A mismatched key fails only the import of its own certificate.
     let broken = root.join("certbot/live/broken");
-    lay(&broken, "fullchain.pem", "privkey.pem");
-    lay(&broken, "other.pem", "privkey.pem");
+    write_cert_files(&broken, "fullchain.pem", "privkey.pem");
+    write_cert_files(&broken, "other.pem", "privkey.pem");
     let partly = import("certbot").await;
     assert!(partly.exit != Exit::Done && partly.err.contains("broken was not"), "{partly:?}");
     assert_eq!(names(&partly.json()), ["shop.example.org"]);
 }
 
 #[tokio::test]
-async fn rights_on_one_certificate_reach_no_other_and_not_the_ca() {
+async fn permission_on_one_cert_excludes_others_and_the_ca() {
     let agent = with_ca().await;
     for words in [
         "cert add db db.internal --ca internal",
@@ -168,11 +168,11 @@ async fn rights_on_one_certificate_reach_no_other_and_not_the_ca() {
         "role add keeper cert.audit cert.modify",
         "grant add --to user:ada --role keeper --path /certs/db",
     ] {
-        agent.do_it(words).await;
+        agent.run_ok(words).await;
     }
     let (ada, reader) =
         (agent.bearer("all", "ada", "all").await, agent.bearer("read", "ada", "read").await);
-    assert_eq!(names(&agent.ask_with("GET /api/v1/certs", &ada, "").await.json()), ["db"]);
+    assert_eq!(names(&agent.request_as("GET /api/v1/certs", &ada, "").await.json()), ["db"]);
     for (who, path, status) in [
         (&ada, "certs/db/order", 200),
         (&reader, "certs/db/order", 403),
@@ -181,7 +181,7 @@ async fn rights_on_one_certificate_reach_no_other_and_not_the_ca() {
         (&ada, "acme/plugins/db", 403),
         (&ada, "ca/rotate", 403),
     ] {
-        let reply = agent.ask_with(&format!("POST /api/v1/{path}"), who, "{}").await;
+        let reply = agent.request_as(&format!("POST /api/v1/{path}"), who, "{}").await;
         assert_eq!(reply.status, status, "{path}: {reply:?}");
     }
     let list = agent.page("/certs", &ada).await.body;
@@ -193,31 +193,33 @@ async fn rights_on_one_certificate_reach_no_other_and_not_the_ca() {
 }
 
 #[tokio::test]
-async fn the_removal_of_a_node_asks_for_a_rotation_until_it_is_finished() {
+async fn node_removal_prompts_rotation_until_finished() {
     let (first, _second) = Agent::pair().await;
-    first.do_it("ca init").await;
-    shows(&first, "cert list", "2/2").await;
-    first.do_it("remove pve-2").await;
-    let who = first.signed_in().await;
-    shows(&first, "settings secrets", "peerage ca rotate").await;
+    first.run_ok("ca init").await;
+    wait_for_output(&first, "cert list", "2/2").await;
+    first.run_ok("remove pve-2").await;
+    let who = first.sign_in_as_root().await;
+    wait_for_output(&first, "settings secrets", "peerage ca rotate").await;
     assert!(first.page("/settings", &who).await.body.contains("<code>peerage ca rotate</code>"));
     let is_asked =
         async || first.page("/", &who).await.body.contains("know the key of the CA: pve-2");
 
-    assert!(first.do_it("ca rotate").await.err.contains("--finish"));
+    assert!(first.run_ok("ca rotate").await.err.contains("--finish"));
     assert!(is_asked().await);
     assert_eq!(first.page("/ca/root.crt", &who).await.body.matches("BEGIN CERTIFICATE").count(), 2);
-    first.do_it("ca rotate --finish --force").await;
+    first.run_ok("ca rotate --finish --force").await;
     assert!(!is_asked().await);
 }
 
 #[tokio::test]
-async fn a_long_list_has_pages_and_the_form_adds_no_name_twice() {
+async fn cert_list_is_paginated_and_names_are_unique() {
     let agent = Agent::founder().await;
     for number in 0..52 {
-        agent.do_it(&format!("cert add site-{number} a.internal --ca internal disable=true")).await;
+        agent
+            .run_ok(&format!("cert add site-{number} a.internal --ca internal disable=true"))
+            .await;
     }
-    let who = agent.signed_in().await;
+    let who = agent.sign_in_as_root().await;
     for (query, rows) in [("", 50), ("page=1", 2), ("page=99", 2), ("q=site-5+state:disabled", 3)] {
         let page = agent.page(&format!("/certs?{query}"), &who).await.body;
         assert_eq!(page.matches("href=\"/certs/site-").count(), rows, "{query}");
@@ -229,19 +231,19 @@ async fn a_long_list_has_pages_and_the_form_adds_no_name_twice() {
 
 async fn with_ca() -> Agent {
     let agent = Agent::founder().await;
-    agent.do_it("ca init").await;
+    agent.run_ok("ca init").await;
     agent
 }
 
 /// Repeats a command until its output contains `text`.
-async fn shows(agent: &Agent, words: &str, text: &str) {
+async fn wait_for_output(agent: &Agent, words: &str, text: &str) {
     let begun = tokio::time::Instant::now();
     loop {
-        let said = agent.do_it(words).await;
-        if said.out.contains(text) || said.err.contains(text) {
+        let output = agent.run_ok(words).await;
+        if output.out.contains(text) || output.err.contains(text) {
             return;
         }
-        assert!(begun.elapsed() < DEADLINE, "never {text:?}: {said:?}");
+        assert!(begun.elapsed() < DEADLINE, "never {text:?}: {output:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -252,7 +254,7 @@ pub(super) fn self_signed() -> (String, String) {
     (made.cert.pem(), made.signing_key.serialize_pem())
 }
 
-fn lay(folder: &Path, chain_file: &str, key_file: &str) {
+fn write_cert_files(folder: &Path, chain_file: &str, key_file: &str) {
     let (chain, key) = self_signed();
     fs::create_dir_all(folder).unwrap();
     fs::write(folder.join(chain_file), chain).unwrap();

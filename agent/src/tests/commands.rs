@@ -4,7 +4,7 @@ use peerage_proto::api::Exit;
 use serde_json::{Value, json};
 
 use super::agent::{Agent, LAYER};
-use super::{Page, run_on, until};
+use super::{SharedBuffer, run_on, until};
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
@@ -12,26 +12,26 @@ use crate::daemon::BACKUPS;
 pub(super) const TERMINAL: Terminal = Terminal { out: true, err: true, input: true };
 
 #[tokio::test]
-async fn data_goes_to_stdout_and_words_to_stderr() {
+async fn data_goes_to_stdout_and_messages_to_stderr() {
     let agent = Agent::start().await;
-    let said = agent.run("create lab").await;
-    assert_eq!((said.exit, said.out.as_str()), (Exit::Done, ""));
-    assert!(said.err.contains("created the cluster lab"), "{said:?}");
+    let output = agent.run("create lab").await;
+    assert_eq!((output.exit, output.out.as_str()), (Exit::Done, ""));
+    assert!(output.err.contains("created the cluster lab"), "{output:?}");
 
-    let said = agent.run("invite").await;
-    let token = said.out.trim_end();
-    assert_eq!(said.out, format!("{token}\n"), "stdout has only the token");
-    assert!(token.starts_with("peerage1-") && !token.contains(char::is_whitespace), "{said:?}");
-    assert!(said.err.contains(&format!("peerage join {token}")), "{said:?}");
+    let output = agent.run("invite").await;
+    let token = output.out.trim_end();
+    assert_eq!(output.out, format!("{token}\n"), "stdout has only the token");
+    assert!(token.starts_with("peerage1-") && !token.contains(char::is_whitespace), "{output:?}");
+    assert!(output.err.contains(&format!("peerage join {token}")), "{output:?}");
 
-    let said = agent.run("status --json").await;
-    assert_eq!(said.err, "");
-    assert_eq!(said.json()["datacenter"]["name"], "lab");
-    assert_eq!(said.json()["members"]["alive"], 1);
+    let output = agent.run("status --json").await;
+    assert_eq!(output.err, "");
+    assert_eq!(output.json()["datacenter"]["name"], "lab");
+    assert_eq!(output.json()["members"]["alive"], 1);
 }
 
 #[tokio::test]
-async fn json_and_socket_stand_anywhere() {
+async fn global_options_are_accepted_anywhere() {
     let agent = Agent::start().await;
     let socket = agent.socket.to_str().unwrap();
     for words in [
@@ -43,7 +43,7 @@ async fn json_and_socket_stand_anywhere() {
         "invite list --socket S --json".to_owned(),
     ] {
         let words = words.replace("S ", &format!("{socket} ")).replace(" S", &format!(" {socket}"));
-        let line = CommandLine::read(words_of(&words)).unwrap();
+        let line = CommandLine::read(argv(&words)).unwrap();
         assert!(line.json, "{words}");
         assert_eq!(line.socket.as_deref(), Some(agent.socket.as_path()), "{words}");
         assert!(agent.run(&words).await.json().is_array(), "{words}");
@@ -51,10 +51,10 @@ async fn json_and_socket_stand_anywhere() {
 }
 
 #[tokio::test]
-async fn what_the_agent_tells_is_shown_in_tables() {
+async fn members_invites_and_status_print_as_tables() {
     let (agent, other) = Agent::pair().await;
     other.stop().await;
-    agent.sees(1, "down").await;
+    agent.wait_for_members(1, "down").await;
     let members = agent.run("members").await.out;
     let rows: Vec<Vec<&str>> = members.lines().map(|l| l.split_whitespace().collect()).collect();
     assert_eq!(rows[0], ["NAME", "STATE", "PATH", "SEEN", "VERSION", "MESSAGE"]);
@@ -76,7 +76,7 @@ async fn what_the_agent_tells_is_shown_in_tables() {
 }
 
 #[tokio::test]
-async fn links_are_shown_set_and_given_back_to_the_host() {
+async fn links_are_shown_set_and_reset() {
     let (agent, _other) = Agent::pair().await;
     let shown = agent.run("links").await.out;
     let at = agent.node.addresses()[0].clone();
@@ -91,9 +91,12 @@ async fn links_are_shown_set_and_given_back_to_the_host() {
     assert!(of_node.starts_with("LINK "), "{of_node}");
     assert_eq!(agent.run("links pve-9").await.exit, Exit::NotFound);
 
-    let said = agent.run("links set 10.0.1.5 [2001:db8::5]:99@2").await;
-    assert_eq!(said.exit, Exit::Done);
-    assert!(said.err.contains("peerage links auto"), "the overridden source is reported: {said:?}");
+    let output = agent.run("links set 10.0.1.5 [2001:db8::5]:99@2").await;
+    assert_eq!(output.exit, Exit::Done);
+    assert!(
+        output.err.contains("peerage links auto"),
+        "the overridden source is reported: {output:?}"
+    );
     let links = agent.run("links --json").await.json();
     assert_eq!(links["links"][0]["address"], format!("10.0.1.5:{}", at.port()));
     let second = &links["links"][1];
@@ -101,43 +104,43 @@ async fn links_are_shown_set_and_given_back_to_the_host() {
     assert_eq!(agent.run("links auto --json").await.json()["source"], "config");
 
     for wrong in ["links set", "links set 10.0.1.5@best", "links pve-2 set 10.0.1.5"] {
-        assert_eq!(CommandLine::read(words_of(wrong)).err(), Some(Exit::Usage), "{wrong}");
+        assert_eq!(CommandLine::read(argv(wrong)).err(), Some(Exit::Usage), "{wrong}");
     }
 }
 
 #[tokio::test]
-async fn compacting_tells_what_was_kept_before_and_what_is_now() {
+async fn compact_shows_usage_before_and_after() {
     let agent = Agent::founder().await;
     for value in 1..=5 {
-        agent.do_it(&format!("settings set a x={value}")).await;
+        agent.run_ok(&format!("settings set a x={value}")).await;
     }
-    let said = agent.do_it("settings compact").await;
-    assert!(said.out.starts_with("KEPT "), "{said:?}");
-    assert!(said.err.contains("4 changes discarded"), "{said:?}");
-    agent.do_it("settings set a x=6").await;
+    let output = agent.run_ok("settings compact").await;
+    assert!(output.out.starts_with("KEPT "), "{output:?}");
+    assert!(output.err.contains("4 changes discarded"), "{output:?}");
+    agent.run_ok("settings set a x=6").await;
     let json = agent.run("settings compact --json").await.json();
     assert_eq!((&json["forgotten"], &json["after"]["history_bytes"]), (&json!(1), &json!(0)));
     assert!(json["before"]["history_bytes"].as_u64() > Some(0), "{json}");
 }
 
 #[tokio::test]
-async fn without_an_agent_it_says_which_socket_and_how_to_start_one() {
+async fn missing_agent_error_names_the_socket_and_a_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("nobody.sock");
-    let said = run_on(&socket, &["status"], "", Terminal::default()).await;
-    assert_eq!(said.exit, Exit::Unreachable);
+    let output = run_on(&socket, &["status"], "", Terminal::default()).await;
+    assert_eq!(output.exit, Exit::Unreachable);
     for words in [socket.to_str().unwrap(), "systemctl start peerage", "--socket"] {
-        assert!(said.err.contains(words), "{said:?}");
+        assert!(output.err.contains(words), "{output:?}");
     }
-    let said = run_on(&socket, &["--json", "status"], "", Terminal::default()).await;
-    let error: Value = serde_json::from_str(&said.err).unwrap();
-    assert_eq!((said.out.as_str(), &error["code"]), ("", &json!("unreachable")));
+    let output = run_on(&socket, &["--json", "status"], "", Terminal::default()).await;
+    let error: Value = serde_json::from_str(&output.err).unwrap();
+    assert_eq!((output.out.as_str(), &error["code"]), ("", &json!("unreachable")));
 }
 
 #[tokio::test]
-async fn a_reader_that_has_read_enough_is_no_failure() {
-    struct Closed;
-    impl std::io::Write for Closed {
+async fn closed_stdout_pipe_is_not_a_failure() {
+    struct ClosedPipe;
+    impl std::io::Write for ClosedPipe {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
             Err(std::io::ErrorKind::BrokenPipe.into())
         }
@@ -147,15 +150,15 @@ async fn a_reader_that_has_read_enough_is_no_failure() {
         }
     }
     let agent = Agent::founder().await;
-    let err = Page::default();
+    let err = SharedBuffer::default();
     let mut console = Console::new(
         false,
-        Box::new(Closed),
+        Box::new(ClosedPipe),
         Box::new(err.clone()),
         Box::new(std::io::empty()),
         Terminal::default(),
     );
-    let command = CommandLine::read(words_of("members")).unwrap().command.unwrap();
+    let command = CommandLine::read(argv("members")).unwrap().command.unwrap();
     assert_eq!(cli::run(command, &agent.socket, None, BACKUPS, &mut console).await, Exit::Done);
     assert_eq!(err.text(), "");
 }
@@ -163,24 +166,24 @@ async fn a_reader_that_has_read_enough_is_no_failure() {
 #[tokio::test]
 async fn events_are_one_line_each() {
     let agent = Agent::founder().await;
-    let said = agent.run("events").await;
-    let lines: Vec<&str> = said.out.lines().collect();
+    let output = agent.run("events").await;
+    let lines: Vec<&str> = output.out.lines().collect();
     let created = lines.iter().find(|line| line.contains("  created  ")).expect("its event");
-    assert!(created.ends_with("founded lab on pve-1"), "{said:?}");
+    assert!(created.ends_with("founded lab on pve-1"), "{output:?}");
     let shown = agent.run("events --json").await.out;
     let items: Vec<Value> = shown.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     assert_eq!(items.len(), lines.len());
-    assert!(lines[0].starts_with(items[0]["at"].as_str().unwrap()), "{said:?}");
+    assert!(lines[0].starts_with(items[0]["at"].as_str().unwrap()), "{output:?}");
 }
 
 #[tokio::test]
-async fn a_watch_of_the_members_tells_changes_only() {
+async fn members_watch_prints_only_changes() {
     let (agent, other) = Agent::pair().await;
-    let out = Page::default();
+    let out = SharedBuffer::default();
     let mut console = Console::new(
         true,
         Box::new(out.clone()),
-        Box::new(Page::default()),
+        Box::new(SharedBuffer::default()),
         Box::new(std::io::empty()),
         Terminal::default(),
     );
@@ -191,25 +194,25 @@ async fn a_watch_of_the_members_tells_changes_only() {
     let story = async {
         until("the members are printed", || !lists().is_empty()).await;
         // The guest inventory replicator also follows the events.
-        until("the events are followed", || agent.node.happenings().followers() == 2).await;
+        until("the events are followed", || agent.node.events().followers() == 2).await;
         other.stop().await;
         let is_down = || lists().last().and_then(state).as_deref() == Some("down");
         until("the change is printed", is_down).await;
     };
-    let command = CommandLine::read(words_of("members --watch")).unwrap().command.unwrap();
+    let command = CommandLine::read(argv("members --watch")).unwrap().command.unwrap();
     tokio::select! {
         exit = cli::run(command, &agent.socket, None, BACKUPS, &mut console) => panic!("it ended with {exit:?}"),
         () = story => {}
     }
     let lists = lists();
     assert_eq!(state(&lists[0]).as_deref(), Some("alive"));
-    let told = ["id", "name", "state", "path", "link", "version", "message"];
-    let shown = |list: &Value| told.map(|key| [list[0][key].clone(), list[1][key].clone()]);
+    let watched_keys = ["id", "name", "state", "path", "link", "version", "message"];
+    let shown = |list: &Value| watched_keys.map(|key| [list[0][key].clone(), list[1][key].clone()]);
     assert!(lists.windows(2).all(|two| shown(&two[0]) != shown(&two[1])), "{lists:#?}");
 }
 
 #[test]
-fn wrong_words_end_with_2() {
+fn usage_errors_exit_with_2() {
     for words in [
         "nonsense",
         "create",
@@ -223,33 +226,33 @@ fn wrong_words_end_with_2() {
         "join token --file f",
         "agent --join a --join-file b",
     ] {
-        assert_eq!(CommandLine::read(words_of(words)).unwrap_err(), Exit::Usage, "{words}");
+        assert_eq!(CommandLine::read(argv(words)).unwrap_err(), Exit::Usage, "{words}");
     }
-    assert_eq!(CommandLine::read(words_of("--help")).unwrap_err(), Exit::Done);
-    assert!(CommandLine::read(words_of("")).unwrap().command.is_none());
+    assert_eq!(CommandLine::read(argv("--help")).unwrap_err(), Exit::Done);
+    assert!(CommandLine::read(argv("")).unwrap().command.is_none());
 }
 
 #[test]
-fn the_command_line_of_an_agent_is_read_as_it_is_among_all_commands() {
+fn agent_fast_path_parses_like_the_full_parser() {
     for words in [
         "agent",
         "agent --socket s --config c --advertise a --advertise b --join - --replace",
         "agent --json --web off",
         "--socket s agent --name n",
     ] {
-        let read = CommandLine::read(words_of(words)).unwrap();
-        let among_all = <CommandLine as clap::Parser>::parse_from(words_of(words));
+        let read = CommandLine::read(argv(words)).unwrap();
+        let among_all = <CommandLine as clap::Parser>::parse_from(argv(words));
         assert_eq!(format!("{read:?}"), format!("{among_all:?}"));
     }
-    assert_eq!(CommandLine::read(words_of("agent --help")).unwrap_err(), Exit::Done);
+    assert_eq!(CommandLine::read(argv("agent --help")).unwrap_err(), Exit::Done);
 }
 
 #[test]
-fn the_command_line_is_sound() {
+fn clap_definition_is_consistent() {
     <CommandLine as clap::CommandFactory>::command().debug_assert();
 }
 
-pub(super) fn words_of(words: &str) -> Vec<std::ffi::OsString> {
+pub(super) fn argv(words: &str) -> Vec<std::ffi::OsString> {
     let words = words.split(' ').filter(|word| !word.is_empty());
     std::iter::once("peerage").chain(words).map(Into::into).collect()
 }

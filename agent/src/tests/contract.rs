@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::thread;
 
 use peerage_proto::api::{
-    ApiError, ErrorCode, Item, Large, Listed, Operation, Output, Part, Raw, Shape, Streamed, Whole,
-    operations,
+    ApiError, ErrorCode, Item, JsonResponse, Large, Listed, Operation, Output, Part, Raw, Shape,
+    Streamed, operations,
 };
 use tokio::runtime::Builder;
 
@@ -18,7 +18,7 @@ use crate::cli::Client;
 
 /// The operations that need a CA or the privileged helper to succeed. Here they must fail with a
 /// reason; the system tests of certificates cover their success.
-const NEED_MORE: [&str; 6] = [
+const NEED_CA_OR_HELPER: [&str; 6] = [
     "POST acme/accounts/{name}",
     "PATCH acme/accounts/{name}",
     "POST acme/accounts/{name}/rollover",
@@ -28,11 +28,11 @@ const NEED_MORE: [&str; 6] = [
 ];
 
 #[test]
-fn every_operation_answers_on_a_member_or_on_a_node_that_belongs_nowhere() {
+fn every_operation_responds_on_a_member_or_standalone() {
     type Check = fn() -> Pin<Box<dyn Future<Output = ()>>>;
     // Create each future in its own stack frame: together they would overflow the stack.
     macro_rules! each {
-        ($($operation:ty),*) => { [$((|| Box::pin(answers::<$operation>())) as Check),*] };
+        ($($operation:ty),*) => { [$((|| Box::pin(check_operation::<$operation>())) as Check),*] };
     }
     let checks = operations!(each);
     // Each check starts its own cluster, so split them across two threads.
@@ -47,7 +47,7 @@ fn every_operation_answers_on_a_member_or_on_a_node_that_belongs_nowhere() {
 }
 
 #[test]
-fn no_two_operations_have_one_path_and_method_and_all_that_a_path_names_is_a_field() {
+fn routes_are_unique_and_path_params_are_fields() {
     let mut seen = Vec::new();
     macro_rules! each {
         ($($operation:ty),*) => { $(
@@ -69,7 +69,7 @@ fn no_two_operations_have_one_path_and_method_and_all_that_a_path_names_is_a_fie
 }
 
 /// Calls an operation in a fresh cluster of two members.
-async fn answers<O: Operation<Answer: Asked>>()
+async fn check_operation<O: Operation<Answer: CallableShape>>()
 where
     api::Agent: api::Serve<O>,
 {
@@ -78,10 +78,10 @@ where
     let second = first.with_host_of_guest("pve-2").await;
     let examples = Examples::of(&first, &second).await;
     for words in prerequisites(&what) {
-        first.do_it(words).await;
+        first.run_ok(words).await;
     }
-    match ask::<O>(&first, &examples).await {
-        Err(error) if NEED_MORE.contains(&what.as_str()) => {
+    match call_example::<O>(&first, &examples).await {
+        Err(error) if NEED_CA_OR_HELPER.contains(&what.as_str()) => {
             assert!(
                 [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code),
                 "{what}: {error:?}"
@@ -91,7 +91,7 @@ where
         // agent.
         Err(error) if error.code == ErrorCode::Refused => {
             let alone = Agent::start().await;
-            let answered = ask::<O>(&alone, &examples).await;
+            let answered = call_example::<O>(&alone, &examples).await;
             answered.unwrap_or_else(|error| panic!("{what}: {error:?}"));
         }
         answered => drop(answered.unwrap_or_else(|error| panic!("{what}: {error:?}"))),
@@ -111,7 +111,7 @@ fn prerequisites(what: &str) -> &'static [&'static str] {
     }
 }
 
-async fn ask<O: Operation<Answer: Asked>>(
+async fn call_example<O: Operation<Answer: CallableShape>>(
     agent: &Agent,
     examples: &Examples,
 ) -> Result<Output<O>, ApiError> {
@@ -119,7 +119,7 @@ async fn ask<O: Operation<Answer: Asked>>(
 }
 
 /// A response shape that a test can request.
-trait Asked: Shape + api::Form {
+trait CallableShape: Shape + api::ReplyShape {
     async fn ask<O: Operation<Answer = Self>>(
         agent: &Agent,
         operation: &O,
@@ -128,7 +128,7 @@ trait Asked: Shape + api::Form {
 
 macro_rules! called {
     ($($shape:ident of $part:ident),*) => { $(
-        impl<T: $part> Asked for $shape<T> {
+        impl<T: $part> CallableShape for $shape<T> {
             async fn ask<O: Operation<Answer = Self>>(
                 agent: &Agent,
                 operation: &O,
@@ -138,9 +138,9 @@ macro_rules! called {
         }
     )* };
 }
-called!(Whole of Part, Large of Part, Listed of Item);
+called!(JsonResponse of Part, Large of Part, Listed of Item);
 
-impl Asked for Raw {
+impl CallableShape for Raw {
     async fn ask<O: Operation<Answer = Self>>(
         agent: &Agent,
         operation: &O,
@@ -156,14 +156,14 @@ impl Asked for Raw {
     }
 }
 
-impl<T: Item> Asked for Streamed<T> {
+impl<T: Item> CallableShape for Streamed<T> {
     /// Returns the first item of the stream after a change.
     async fn ask<O: Operation<Answer = Self>>(agent: &Agent, operation: &O) -> Result<T, ApiError> {
         let mut items = Client::new(&agent.socket).follow(operation).await?;
-        agent.do_it("settings set storages/nas1 size=3").await;
+        agent.run_ok("settings set storages/nas1 size=3").await;
         let first = tokio::time::timeout(DEADLINE, items.next()).await.expect("an item in time")?;
         match first {
-            Some(peerage_proto::api::events::Told::Item(item)) => Ok(item),
+            Some(peerage_proto::api::events::StreamEntry::Item(item)) => Ok(item),
             _ => panic!("{} has ended, or begins with a gap", O::PATH),
         }
     }

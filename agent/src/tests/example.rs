@@ -36,11 +36,11 @@ pub(super) struct Examples {
 impl Examples {
     /// Creates these values on two members of one cluster.
     pub(super) async fn of(first: &Agent, second: &Agent) -> Self {
-        let token = second.do_it("invite --uses any").await.out.trim().to_owned();
-        let invite = first.do_it("invite --json").await.json();
-        first.do_it("settings set storages/nas1 size=1").await;
+        let token = second.run_ok("invite --uses any").await.out.trim().to_owned();
+        let invite = first.run_ok("invite --json").await.json();
+        first.run_ok("settings set storages/nas1 size=1").await;
         let get = GetDocument { path: "storages/nas1".into(), ..GetDocument::default() };
-        let stamp = first.ask_inside(get).await.make().stamp;
+        let stamp = first.call_as_root(get).await.make().stamp;
         for words in [
             "settings try storages/nas1 tier=b --for 1h",
             "links set 127.0.0.1 --for 1h",
@@ -49,12 +49,12 @@ impl Examples {
             "role add reader settings.audit",
             "token create ci --user alice",
         ] {
-            first.do_it(words).await;
+            first.run_ok(words).await;
         }
-        let grant = first.do_it("grant add --to user:alice --role reader --path / --json").await;
-        let session = first.signed_in().await;
-        let sessions = first.ask_with("GET /api/v1/access/sessions", &session, "").await.json();
-        first.is_contradicted_by(second, "storages/nas1", "size", json!(7)).await;
+        let grant = first.run_ok("grant add --to user:alice --role reader --path / --json").await;
+        let session = first.sign_in_as_root().await;
+        let sessions = first.request_as("GET /api/v1/access/sessions", &session, "").await.json();
+        first.inject_conflict(second, "storages/nas1", "size", json!(7)).await;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (grant, session) = (text(&grant.json()["id"]), text(&sessions[0]["id"]));
         let mut backup = Vec::new();
@@ -67,7 +67,7 @@ impl Examples {
         let graphite = UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = graphite.local_addr().unwrap().port();
         first
-            .do_it(&format!(
+            .run_ok(&format!(
                 "settings set metrics/graphite type=graphite server=127.0.0.1 port={port}"
             ))
             .await;

@@ -9,8 +9,8 @@ use peerage_proto::api::settings::SetFields;
 use serde_json::{Value, json};
 
 use super::agent::Agent;
-use super::commands::{TERMINAL, words_of};
-use super::{Page, until};
+use super::commands::{TERMINAL, argv};
+use super::{SharedBuffer, until};
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
@@ -18,9 +18,9 @@ use crate::daemon::BACKUPS;
 const LARGE_BYTES: usize = 900_000;
 
 #[tokio::test]
-async fn a_watch_goes_on_where_it_was_when_the_agent_comes_back() {
+async fn watch_resumes_when_the_agent_comes_back() {
     let mut agent = Agent::founder().await;
-    let (out, err) = (Page::default(), Page::default());
+    let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
     let mut console = Console::new(
         true,
         Box::new(out.clone()),
@@ -30,20 +30,20 @@ async fn a_watch_goes_on_where_it_was_when_the_agent_comes_back() {
     );
     let socket = agent.socket.clone();
     let story = async {
-        agent.is_watched_by(1).await;
-        agent.do_it("settings set a x=1").await;
+        agent.wait_for_watchers(1).await;
+        agent.run_ok("settings set a x=1").await;
         until("the first change is printed", || out.text().lines().count() == 1).await;
         // Make a change while the agent's socket is closed.
-        agent.hang_up().await;
-        agent.ask_inside(set(json!(2))).await;
+        agent.close_socket().await;
+        agent.call_as_root(set(json!(2))).await;
         agent.serve().await;
         until("the second change is printed", || out.text().lines().count() == 2).await;
-        agent.hang_up().await;
+        agent.close_socket().await;
         agent.serve().await;
-        agent.do_it("settings unset a").await;
+        agent.run_ok("settings unset a").await;
         until("the third change is printed", || out.text().lines().count() == 3).await;
     };
-    let command = CommandLine::read(words_of("settings watch --json")).unwrap().command.unwrap();
+    let command = CommandLine::read(argv("settings watch --json")).unwrap().command.unwrap();
     tokio::select! {
         exit = cli::run(command, &socket, None, BACKUPS, &mut console) => panic!("it ended with {exit:?}"),
         () = story => {}
@@ -61,30 +61,31 @@ async fn a_watch_goes_on_where_it_was_when_the_agent_comes_back() {
 }
 
 #[tokio::test]
-async fn a_watch_that_missed_changes_tells_the_gap_and_ends_with_1_unless_it_is_to_go_on() {
+async fn watch_reports_a_gap_and_fails_unless_continuing() {
     let mut agent = Agent::founder().await;
     let socket = agent.socket.clone();
     let watches = [
-        Watch::of("settings watch --json", Terminal::default(), false),
-        Watch::of("settings watch", Terminal::default(), false),
-        Watch::of("settings watch --json --on-gap continue", Terminal::default(), true),
-        Watch::of("settings watch", TERMINAL, true),
-        Watch::of("settings watch --on-gap stop", TERMINAL, false),
+        WatchCommand::of("settings watch --json", Terminal::default(), false),
+        WatchCommand::of("settings watch", Terminal::default(), false),
+        WatchCommand::of("settings watch --json --on-gap continue", Terminal::default(), true),
+        WatchCommand::of("settings watch", TERMINAL, true),
+        WatchCommand::of("settings watch --on-gap stop", TERMINAL, false),
     ];
     let story = async {
-        agent.is_watched_by(watches.len()).await;
-        agent.ask_inside(set(json!("the first"))).await;
-        let has_begun = |watch: &Watch| watch.out.text().ends_with('\n');
+        agent.wait_for_watchers(watches.len()).await;
+        agent.call_as_root(set(json!("the first"))).await;
+        let has_begun = |watch: &WatchCommand| watch.out.text().ends_with('\n');
         until("each has a stream position", || watches.iter().all(has_begun)).await;
         let from = agent.node.changes().latest();
-        agent.hang_up().await;
+        agent.close_socket().await;
         // Make eight changes during the outage. The agent buffers the last five.
         for letter in ["a", "b", "c", "d", "e", "f", "g"] {
-            agent.ask_inside(set(json!(letter.repeat(LARGE_BYTES)))).await;
+            agent.call_as_root(set(json!(letter.repeat(LARGE_BYTES)))).await;
         }
-        agent.ask_inside(set(json!("the last"))).await;
+        agent.call_as_root(set(json!("the last"))).await;
         agent.serve().await;
-        let done = |watch: &Watch| watch.ended.get().is_some() || told_last(&watch.out);
+        let done =
+            |watch: &WatchCommand| watch.ended.get().is_some() || ends_with_last_change(&watch.out);
         until("each has ended or printed the last change", || watches.iter().all(done)).await;
         from
     };
@@ -93,7 +94,7 @@ async fn a_watch_that_missed_changes_tells_the_gap_and_ends_with_1_unless_it_is_
         _ = running => panic!("all have ended"),
         from = story => from,
     };
-    for Watch { words, out, err, goes_on, ended, .. } in &watches {
+    for WatchCommand { words, out, err, continues: goes_on, ended, .. } in &watches {
         assert_eq!(ended.get(), (!goes_on).then_some(Exit::Failed), "{words}: {}", err.text());
         if words.contains("--json") {
             let second: Value = serde_json::from_str(out.text().lines().nth(1).unwrap()).unwrap();
@@ -102,39 +103,39 @@ async fn a_watch_that_missed_changes_tells_the_gap_and_ends_with_1_unless_it_is_
         } else {
             assert!(err.text().contains("3 are missed here"), "{words}: {}", err.text());
         }
-        assert_eq!(told_last(out), *goes_on, "{words}");
+        assert_eq!(ends_with_last_change(out), *goes_on, "{words}");
     }
 }
 
 /// A running watch command, with its output and exit code.
-struct Watch {
+struct WatchCommand {
     words: &'static str,
     terminal: Terminal,
     /// Whether it is expected to continue after a gap.
-    goes_on: bool,
-    out: Page,
-    err: Page,
+    continues: bool,
+    out: SharedBuffer,
+    err: SharedBuffer,
     ended: Cell<Option<Exit>>,
 }
 
-impl Watch {
+impl WatchCommand {
     fn of(words: &'static str, terminal: Terminal, goes_on: bool) -> Self {
-        let (out, err) = (Page::default(), Page::default());
-        Self { words, terminal, goes_on, out, err, ended: Cell::default() }
+        let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
+        Self { words, terminal, continues: goes_on, out, err, ended: Cell::default() }
     }
 
     async fn run(&self, socket: &Path) {
         let (out, err) = (Box::new(self.out.clone()), Box::new(self.err.clone()));
         let json = self.words.contains("--json");
         let mut console = Console::new(json, out, err, Box::new(std::io::empty()), self.terminal);
-        let command = CommandLine::read(words_of(self.words)).unwrap().command.unwrap();
+        let command = CommandLine::read(argv(self.words)).unwrap().command.unwrap();
         self.ended.set(Some(cli::run(command, socket, None, BACKUPS, &mut console).await));
     }
 }
 
 /// Returns whether the output ends with the last change, which is short. Only the tail of the
 /// output is read.
-fn told_last(page: &Page) -> bool {
+fn ends_with_last_change(page: &SharedBuffer) -> bool {
     let text = page.0.lock().unwrap();
     let end = String::from_utf8_lossy(&text[text.len().saturating_sub(500)..]).into_owned();
     let mut lines = end.rsplit('\n');

@@ -17,7 +17,7 @@ const WRITE: &str = "PEERAGE_WRITE_GUIDE";
 ///
 /// # Panics
 /// If it differs.
-fn says(topic: &str, text: &str) {
+fn assert_topic(topic: &str, text: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("guide/{topic}.md"));
     if std::env::var_os(WRITE).is_some() {
         std::fs::write(&file, text).unwrap();
@@ -38,12 +38,12 @@ fn the_guide_lists_every_command_with_its_options() {
     for command in root.get_subcommands() {
         describe(command, &mut text);
     }
-    says("commands", &text);
+    assert_topic("commands", &text);
 }
 
 /// The manual page, in roff, with all commands on one page.
 #[test]
-fn the_manual_page_tells_every_command() {
+fn manual_page_lists_every_command() {
     let mut root = CommandLine::command();
     root.build();
     let about = "joins Linux hosts into one cluster, without a master";
@@ -156,7 +156,7 @@ fn the_guide_lists_the_metrics_as_they_are() {
         format!("| `{}{label}` | {} | {} |\n", metric.name, metric.kind.word(), metric.help)
     };
     let rows: String = METRICS.iter().map(row).collect();
-    says(
+    assert_topic(
         "metrics",
         &format!(
             "# All metrics\n\nWhat `/metrics` reports about a node, for Prometheus and similar \
@@ -168,9 +168,10 @@ fn the_guide_lists_the_metrics_as_they_are() {
 
 #[test]
 fn the_guide_lists_the_fields_of_every_section() {
-    let mut text = "# All sections of the settings\n\nWhich fields the documents of each section have; \
+    let mut text =
+        "# All sections of the settings\n\nWhich fields the documents of each section have; \
          `peerage settings schema` shows the same. [Settings](settings) says how to write them.\n"
-        .to_owned();
+            .to_owned();
     for section in SECTIONS.iter().map(SectionInfo::of) {
         let path = match &section.id {
             Some(_) => format!("{}/NAME", section.name),
@@ -185,7 +186,7 @@ fn the_guide_lists_the_fields_of_every_section() {
         }
         text += &format!("\n{}", fields(&section.fields));
     }
-    says("sections", &text);
+    assert_topic("sections", &text);
 }
 
 /// Renders a Markdown table of fields.
@@ -207,7 +208,7 @@ fn fields(fields: &[FieldInfo]) -> String {
 }
 
 #[test]
-fn every_topic_has_a_title_and_says_what_it_is_for_and_its_links_lead_somewhere() {
+fn every_topic_has_a_title_summary_and_valid_links() {
     for topic in TOPICS {
         assert!(topic.text.starts_with("# ") && topic.about().ends_with('.'), "{}", topic.name);
         for link in topic.text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {

@@ -13,13 +13,13 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::agent::Agent;
-use super::{DEADLINE, Reply, reply, request};
+use super::{DEADLINE, Reply, parse_reply, request};
 
 /// Accepts any certificate: these tests are not about certificate trust.
 #[derive(Debug)]
-struct Anyone(CryptoProvider);
+struct NoCertVerification(CryptoProvider);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for NoCertVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -70,7 +70,7 @@ impl Agent {
         let provider = Arc::new(ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider.clone());
         let config = config.with_safe_default_protocol_versions().unwrap();
-        let anyone = Arc::new(Anyone((*provider).clone()));
+        let anyone = Arc::new(NoCertVerification((*provider).clone()));
         let config = config.dangerous().with_custom_certificate_verifier(anyone);
         let mut config = config.with_no_client_auth();
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
@@ -90,19 +90,19 @@ impl Agent {
             let mut answer = Vec::new();
             // A server may close the connection without a TLS `close_notify`.
             let _ = stream.read_to_end(&mut answer).await;
-            reply(&answer)
+            parse_reply(&answer)
         };
         tokio::time::timeout(DEADLINE, exchange).await.expect("an answer in time")
     }
 
     /// Sends a request over HTTPS with the authentication header `who`.
-    pub(super) async fn ask_with(&self, line: &str, who: &str, body: &str) -> Reply {
+    pub(super) async fn request_as(&self, line: &str, who: &str, body: &str) -> Reply {
         self.browse(line, &[who], body).await
     }
 
     /// Signs in as root with a link. Returns the cookie header.
-    pub(super) async fn signed_in(&self) -> String {
-        let url = self.do_it("ui --json").await.json()["url"].as_str().unwrap().to_owned();
+    pub(super) async fn sign_in_as_root(&self) -> String {
+        let url = self.run_ok("ui --json").await.json()["url"].as_str().unwrap().to_owned();
         let secret = url.split('#').nth(1).unwrap().to_owned();
         self.sign_in(&format!("link={secret}")).await.expect("the link is good")
     }
@@ -121,6 +121,6 @@ impl Agent {
     /// Creates a token for a user and returns its `Authorization` header.
     pub(super) async fn bearer(&self, name: &str, user: &str, scope: &str) -> String {
         let words = format!("token create {name} --user {user} --scope {scope}");
-        format!("authorization: Bearer {}", self.do_it(&words).await.out.trim())
+        format!("authorization: Bearer {}", self.run_ok(&words).await.out.trim())
     }
 }

@@ -8,31 +8,34 @@ use super::commands::TERMINAL;
 use crate::cli::Terminal;
 
 #[tokio::test]
-async fn on_a_terminal_joining_shows_what_the_token_says_and_asks() {
+async fn interactive_join_shows_the_token_and_asks() {
     let (seed, agent) = (Agent::founder().await, Agent::start().await);
-    agent.do_it("status").await;
+    agent.run_ok("status").await;
     let words = format!("join {} --name pve-2", token_of(&seed, "invite").await);
-    let said = agent.run_with(&words, "n\n", TERMINAL).await;
-    assert_eq!(said.exit, Exit::Refused);
+    let output = agent.run_with(&words, "n\n", TERMINAL).await;
+    assert_eq!(output.exit, Exit::Refused);
     let at = seed.node.addresses()[0].to_string();
-    assert!(said.err.contains(&at) && said.err.contains("Join? [y/N]"), "{said:?}");
+    assert!(output.err.contains(&at) && output.err.contains("Join? [y/N]"), "{output:?}");
     assert_eq!(agent.run("status --json").await.json()["datacenter"], json!(null));
 
-    let said = agent.run_with(&words, "y\n", TERMINAL).await;
-    assert_eq!(said.exit, Exit::Done);
-    assert!(said.err.contains("pve-2 joined lab through pve-1; the cluster now has 2 nodes"), "{said:?}");
+    let output = agent.run_with(&words, "y\n", TERMINAL).await;
+    assert_eq!(output.exit, Exit::Done);
+    assert!(
+        output.err.contains("pve-2 joined lab through pve-1; the cluster now has 2 nodes"),
+        "{output:?}"
+    );
 }
 
 #[tokio::test]
-async fn a_token_comes_by_argument_by_stdin_and_by_file() {
+async fn token_is_read_from_argument_stdin_or_file() {
     let (seed, agent) = (Agent::founder().await, Agent::start().await);
     let token = token_of(&seed, "invite --uses any").await;
     let file = agent.folder().join("token");
     // A terminal wraps a long token like this.
     std::fs::write(&file, format!("{}\n{}\n", &token[..9], &token[9..])).unwrap();
     let by_file = format!("join --file {} --name pve-7 --json", file.display());
-    let said = agent.run(&by_file).await;
-    assert_eq!(said.json()["node"]["name"], "pve-7", "{said:?}");
+    let output = agent.run(&by_file).await;
+    assert_eq!(output.json()["node"]["name"], "pve-7", "{output:?}");
     // The agent is now a member, so the same token only reconnects it to the seed.
     let by_stdin = agent.run_with("join -", &format!("{token}\n"), Terminal::default()).await;
     assert_eq!(by_stdin.exit, Exit::Done, "{by_stdin:?}");
@@ -50,10 +53,10 @@ async fn a_token_comes_by_argument_by_stdin_and_by_file() {
 }
 
 #[tokio::test]
-async fn a_token_that_was_revoked_is_refused_in_the_seeds_words() {
+async fn revoked_token_is_rejected_with_the_seeds_reason() {
     let (seed, agent) = (Agent::founder().await, Agent::start().await);
     let made = seed.run("invite --json").await.json();
-    seed.do_it(&format!("invite revoke {}", made["id"].as_str().unwrap())).await;
+    seed.run_ok(&format!("invite revoke {}", made["id"].as_str().unwrap())).await;
     let words = format!("join {} --name pve-2", made["token"].as_str().unwrap());
     let revoked = agent.run(&words).await;
     assert_eq!(revoked.exit, Exit::Refused, "{revoked:?}");
@@ -92,7 +95,7 @@ async fn a_token_without_its_secret_needs_the_password() {
 }
 
 #[tokio::test]
-async fn a_token_that_a_terminal_has_wrapped_is_read_until_it_is_whole() {
+async fn wrapped_token_is_read_until_complete() {
     let seed = Agent::founder().await;
     let token = token_of(&seed, "invite --uses any").await;
     let wrapped = |end: &str| -> String {
@@ -110,49 +113,49 @@ async fn a_token_that_a_terminal_has_wrapped_is_read_until_it_is_whole() {
     {
         let agent = Agent::start().await;
         let words = format!("join - --name pve-1{number}");
-        let said = agent.run_with(&words, &input, Terminal::default()).await;
-        assert_eq!(said.exit, Exit::Done, "{input:?}: {said:?}");
+        let output = agent.run_with(&words, &input, Terminal::default()).await;
+        assert_eq!(output.exit, Exit::Done, "{input:?}: {output:?}");
         let file = agent.folder().join("token");
         std::fs::write(&file, &input).unwrap();
-        let said = agent.run(&format!("join --file {}", file.display())).await;
-        assert_eq!(said.exit, Exit::Done, "{input:?}: {said:?}");
+        let output = agent.run(&format!("join --file {}", file.display())).await;
+        assert_eq!(output.exit, Exit::Done, "{input:?}: {output:?}");
     }
 
     // On a terminal, the confirmation follows the token. A user who pasted only part of the token
     // is not kept waiting.
     let agent = Agent::start().await;
     let words = "join - --name pve-2";
-    let said = agent.run_with(words, &format!("{}y\n", wrapped("\n")), TERMINAL).await;
-    assert_eq!(said.exit, Exit::Done, "{said:?}");
+    let output = agent.run_with(words, &format!("{}y\n", wrapped("\n")), TERMINAL).await;
+    assert_eq!(output.exit, Exit::Done, "{output:?}");
     let agent = Agent::start().await;
-    let said = agent.run_with(words, &format!("{}\n\ny\n", &token[..99]), TERMINAL).await;
-    assert_ne!(said.exit, Exit::Done, "{said:?}");
-    assert!(said.err.contains("paste the rest"), "{said:?}");
+    let output = agent.run_with(words, &format!("{}\n\ny\n", &token[..99]), TERMINAL).await;
+    assert_ne!(output.exit, Exit::Done, "{output:?}");
+    assert!(output.err.contains("paste the rest"), "{output:?}");
 }
 
 #[tokio::test]
-async fn members_are_met_by_a_token_from_everywhere_that_one_comes_from() {
+async fn reconnect_reports_reached_and_missed_members() {
     let (agent, second) = Agent::pair().await;
     let third = agent.with_member("pve-3").await;
-    second.sees(3, "alive").await;
+    second.wait_for_members(3, "alive").await;
     // The token's seeds are the member that created it and the other live members.
     let token = token_of(&second, "invite").await;
     third.stop().await;
-    let said = agent.run(&format!("meet {token}")).await;
-    assert_eq!(said.exit, Exit::Done, "{said:?}");
-    let (met, missed) = said.err.split_once('\n').unwrap();
+    let output = agent.run(&format!("meet {token}")).await;
+    assert_eq!(output.exit, Exit::Done, "{output:?}");
+    let (met, missed) = output.err.split_once('\n').unwrap();
     assert_eq!(met, "reconnected to pve-2 of lab");
-    assert!(missed.starts_with("not reached: pve-3"), "{said:?}");
+    assert!(missed.starts_with("not reached: pve-3"), "{output:?}");
     let by_stdin =
         agent.run_with("meet - --json", &format!("{token}\n"), Terminal::default()).await;
     assert_eq!(by_stdin.json()["met"][0]["name"], "pve-2", "{by_stdin:?}");
 
-    let stranger = Agent::founder().await;
-    let other = token_of(&stranger, "invite").await;
+    let foreign = Agent::founder().await;
+    let other = token_of(&foreign, "invite").await;
     assert_eq!(agent.run(&format!("meet {other}")).await.exit, Exit::Refused);
     assert_eq!(agent.run("meet").await.exit, Exit::Usage, "nobody can be asked");
 }
 
 async fn token_of(agent: &Agent, words: &str) -> String {
-    agent.do_it(words).await.out.trim().to_owned()
+    agent.run_ok(words).await.out.trim().to_owned()
 }

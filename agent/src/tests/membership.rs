@@ -9,13 +9,13 @@ use super::commands::TERMINAL;
 #[tokio::test]
 async fn nodes_are_renamed_and_removed_and_a_node_leaves() {
     let (agent, _other) = Agent::pair().await;
-    let said = agent.do_it("rename pve-2 db-1").await;
-    assert!(said.err.contains("pve-2 is called db-1 now"), "{said:?}");
+    let output = agent.run_ok("rename pve-2 db-1").await;
+    assert!(output.err.contains("pve-2 is called db-1 now"), "{output:?}");
     assert_eq!(agent.run("rename pve-9 c").await.exit, Exit::NotFound);
     assert!(agent.run("members accept db-1").await.err.contains("accepted already"));
     assert_eq!(agent.run("members accept pve-9").await.exit, Exit::NotFound);
     assert_eq!(agent.run("members --watch accept pve-1").await.exit, Exit::Usage);
-    let whole = agent.do_it("rename --datacenter home").await;
+    let whole = agent.run_ok("rename --datacenter home").await;
     assert!(whole.err.contains("lab is called home now"), "{whole:?}");
     let long = format!("rename --datacenter {}", "x".repeat(70_000));
     assert_eq!(agent.run(&long).await.exit, Exit::Usage);
@@ -26,21 +26,21 @@ async fn nodes_are_renamed_and_removed_and_a_node_leaves() {
     let revoked = agent.run(&format!("invite revoke {}", &invite[..8])).await;
     assert!(revoked.err.contains("revoked"), "{revoked:?}");
     assert_eq!(agent.run("invite --uses 3 revoke abc").await.exit, Exit::Usage);
-    let left = agent.do_it("leave --force").await;
+    let left = agent.run_ok("leave --force").await;
     let backup = agent.folder().join("backup");
     assert!(left.err.contains(&format!("archived in {}", backup.display())), "{left:?}");
     assert_eq!(agent.run("leave").await.exit, Exit::Refused);
 }
 
 #[tokio::test]
-async fn on_a_terminal_leaving_asks_and_what_would_be_lost_is_asked_for_by_name() {
+async fn interactive_leave_confirms_data_loss_by_name() {
     let (_other, agent) = Agent::pair().await;
     let no = agent.run_with("leave", "n\n", TERMINAL).await;
     assert_eq!(no.exit, Exit::Refused, "{no:?}");
     assert!(no.err.contains("lab (") && no.err.contains("Leave? [y/N]"), "{no:?}");
     assert_eq!(agent.run_with("leave", "y\n", TERMINAL).await.exit, Exit::Done);
 
-    agent.do_it("create lab").await;
+    agent.run_ok("create lab").await;
     let script = agent.run("leave").await;
     assert_eq!(script.exit, Exit::Refused);
     assert!(script.err.contains("--force"), "{script:?}");
@@ -48,20 +48,20 @@ async fn on_a_terminal_leaving_asks_and_what_would_be_lost_is_asked_for_by_name(
     assert_eq!(json["code"], "needs_force");
     let lost = json["message"].as_str().unwrap();
     for (words, input) in [("leave", "y\ny\n"), ("leave", "y\n"), ("leave --yes", "yes\n")] {
-        let said = agent.run_with(words, input, TERMINAL).await;
-        assert_eq!(said.exit, Exit::Refused, "{words}: {said:?}");
-        assert!(said.err.contains(lost), "{said:?}");
-        assert!(said.err.contains("To continue anyway, type lab: "), "{said:?}");
+        let output = agent.run_with(words, input, TERMINAL).await;
+        assert_eq!(output.exit, Exit::Refused, "{words}: {output:?}");
+        assert!(output.err.contains(lost), "{output:?}");
+        assert!(output.err.contains("To continue anyway, type lab: "), "{output:?}");
     }
     let named = agent.run_with("leave --yes", "lab\n", TERMINAL).await;
     assert_eq!(named.exit, Exit::Done, "{named:?}");
-    agent.do_it("create lab").await;
+    agent.run_ok("create lab").await;
     let forced = agent.run_with("leave --force", "", TERMINAL).await;
     assert!(forced.exit == Exit::Done && !forced.err.contains('?'), "{forced:?}");
 }
 
 #[tokio::test]
-async fn on_a_terminal_removing_a_member_that_lives_asks_and_elsewhere_it_does_as_told() {
+async fn removing_a_live_member_asks_only_on_a_terminal() {
     let (agent, second) = Agent::pair().await;
     let id = second.node.id().to_string();
     let (start, at) = (&id[..8], second.node.addresses()[0].to_string());
@@ -74,10 +74,10 @@ async fn on_a_terminal_removing_a_member_that_lives_asks_and_elsewhere_it_does_a
         ("remove pve-9".to_owned(), "", Exit::NotFound),
         ("remove pve-2".to_owned(), "y\n", Exit::Done),
     ] {
-        let said = agent.run_with(&words, input, TERMINAL).await;
-        assert_eq!(said.exit, exit, "{words}: {said:?}");
-        let asks = said.err.contains(&at) && said.err.contains("permanently? [y/N]");
-        assert_eq!(asks, exit != Exit::NotFound, "{words}: {said:?}");
+        let output = agent.run_with(&words, input, TERMINAL).await;
+        assert_eq!(output.exit, exit, "{words}: {output:?}");
+        let asks = output.err.contains(&at) && output.err.contains("permanently? [y/N]");
+        assert_eq!(asks, exit != Exit::NotFound, "{words}: {output:?}");
     }
     for words in ["remove pve-3 --yes", "remove pve-3 --force"] {
         let _third = agent.with_member("pve-3").await;
@@ -91,7 +91,7 @@ async fn on_a_terminal_removing_a_member_that_lives_asks_and_elsewhere_it_does_a
 
     let fifth = agent.with_member("pve-5").await;
     fifth.stop().await;
-    agent.sees(1, "down").await;
+    agent.wait_for_members(1, "down").await;
     let down = agent.run_with("remove pve-5", "", TERMINAL).await;
     assert!(down.exit == Exit::Done && !down.err.contains('?'), "{down:?}");
 }

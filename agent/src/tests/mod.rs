@@ -2,17 +2,16 @@
 //! with in-memory disks and a loopback network.
 
 mod agent;
+mod audit;
 mod calls;
 mod certs;
-mod codes;
 mod commands;
 mod contract;
-mod deeds;
 mod example;
 mod following;
 mod guide;
-mod handed_in;
 mod https;
+mod input;
 mod joining;
 mod membership;
 mod over_http;
@@ -23,8 +22,9 @@ mod secrets;
 mod sections;
 mod settings;
 mod sign_in;
-mod strangers;
+mod totp;
 mod trials;
+mod unauthenticated;
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -43,42 +43,42 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The output and exit code of a command.
 #[derive(Debug)]
-struct Said {
+struct CliOutput {
     exit: Exit,
     out: String,
     err: String,
 }
 
-impl Said {
+impl CliOutput {
     fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 }
 
-async fn run_on(socket: &Path, words: &[&str], input: &str, terminal: Terminal) -> Said {
+async fn run_on(socket: &Path, words: &[&str], input: &str, terminal: Terminal) -> CliOutput {
     let line = std::iter::once("peerage").chain(words.iter().copied()).map(Into::into);
     let line = CommandLine::read(line).unwrap_or_else(|exit| panic!("{words:?}: {exit:?}"));
-    let (out, err) = (Page::default(), Page::default());
+    let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
     let input = Box::new(io::Cursor::new(input.to_owned()));
     let mut console =
         Console::new(line.json, Box::new(out.clone()), Box::new(err.clone()), input, terminal);
     let command = line.command.expect("a command");
     let running = cli::run(command, socket, line.through.as_deref(), BACKUPS, &mut console);
     let exit = tokio::time::timeout(DEADLINE, running).await.expect("it ends in time");
-    Said { exit, out: out.text(), err: err.text() }
+    CliOutput { exit, out: out.text(), err: err.text() }
 }
 
 /// A shared output buffer that can be read while it is being written.
 #[derive(Debug, Clone, Default)]
-struct Page(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Page {
+impl SharedBuffer {
     fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
 
-impl Write for Page {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().write(bytes)
     }
@@ -116,11 +116,11 @@ fn exchange(mut stream: UnixStream, request: &[u8]) -> Reply {
     stream.write_all(request).unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap();
-    reply(&answer)
+    parse_reply(&answer)
 }
 
 /// Parses an HTTP response.
-fn reply(answer: &[u8]) -> Reply {
+fn parse_reply(answer: &[u8]) -> Reply {
     // The body of a download may contain any bytes.
     let answer = String::from_utf8_lossy(answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
@@ -131,12 +131,13 @@ fn reply(answer: &[u8]) -> Reply {
         None => line.to_owned(),
     });
     let head = lines.collect::<Vec<_>>().join("\n");
-    let body = if head.contains("transfer-encoding: chunked") { joined(body) } else { body.into() };
+    let body =
+        if head.contains("transfer-encoding: chunked") { dechunk(body) } else { body.into() };
     Reply { status: status.unwrap_or_else(|| panic!("no status in {answer:?}")), head, body }
 }
 
 /// Decodes a chunked body (RFC 9112, section 7.1).
-fn joined(mut chunks: &str) -> String {
+fn dechunk(mut chunks: &str) -> String {
     let mut body = String::new();
     while let Some((size, rest)) = chunks.split_once("\r\n") {
         let size = usize::from_str_radix(size, 16).expect("a chunk begins with its size");

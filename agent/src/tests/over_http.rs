@@ -7,13 +7,13 @@ use super::agent::Agent;
 use super::request;
 
 #[tokio::test]
-async fn every_path_of_the_contract_answers() {
+async fn every_documented_route_responds() {
     let (agent, other) = Agent::pair().await;
-    let token = other.do_it("invite --uses any").await.out;
+    let token = other.run_ok("invite --uses any").await.out;
     let token = format!(r#"{{"token": "{}"}}"#, token.trim());
     other.stop().await;
-    agent.sees(1, "down").await;
-    agent.do_it("settings set storages/nas1 size=0").await;
+    agent.wait_for_members(1, "down").await;
+    agent.run_ok("settings set storages/nas1 size=0").await;
     let stamp = agent.run("settings history storages/nas1 --json").await.json();
     let stamp = format!(r#"{{"stamp": {}}}"#, stamp[0]["stamp"]);
     let invite = agent.run("invite --json").await.json();
@@ -53,17 +53,17 @@ async fn every_path_of_the_contract_answers() {
         ("POST /api/v1/join", &token, 409),
         ("POST /api/v1/create", r#"{"name": "lab"}"#, 200),
     ] {
-        let reply = agent.ask(line, body).await;
+        let reply = agent.request(line, body).await;
         assert_eq!(reply.status, status, "{line}: {reply:?}");
         assert!(reply.head.contains("content-type: "), "{line}: {reply:?}");
     }
 }
 
 #[tokio::test]
-async fn an_answer_to_head_tells_the_true_length_or_none() {
+async fn head_has_the_true_content_length_or_none() {
     let agent = Agent::start().await;
-    let length = agent.ask("GET /api/v1/openapi.json", "").await.body.len();
-    let plain = agent.ask("HEAD /api/v1/openapi.json", "").await;
+    let length = agent.request("GET /api/v1/openapi.json", "").await.body.len();
+    let plain = agent.request("HEAD /api/v1/openapi.json", "").await;
     assert!(plain.head.contains(&format!("content-length: {length}")), "{plain:?}");
     let packed = request("HEAD /api/v1/openapi.json", &["accept-encoding: gzip"], "");
     let packed = agent.send(packed).await;
@@ -71,7 +71,7 @@ async fn an_answer_to_head_tells_the_true_length_or_none() {
 }
 
 #[tokio::test]
-async fn a_request_that_makes_no_sense_is_told_what_would() {
+async fn malformed_request_gets_an_error_with_a_hint() {
     let agent = Agent::start().await;
     for (line, body, status, words) in [
         ("POST /api/v1/create", "{", 400, "not JSON"),
@@ -88,18 +88,18 @@ async fn a_request_that_makes_no_sense_is_told_what_would() {
         ("GET /api/v1/nothing", "", 404, "nothing at /api/v1/nothing"),
         ("PUT /api/v1/status", "", 405, "PUT cannot be used"),
     ] {
-        let reply = agent.ask(line, body).await;
+        let reply = agent.request(line, body).await;
         let error = reply.json();
         assert_eq!(reply.status, status, "{line} {body}: {reply:?}");
         assert!(error["message"].as_str().unwrap().contains(words), "{line} {body}: {error}");
         assert_eq!(error.as_object().unwrap().len(), 3, "{error}");
-        let told_what_to_do = error["hint"].is_string();
-        assert!(told_what_to_do || words == "twice" || words == "UTF-8", "{line}: {error}");
+        let has_hint = error["hint"].is_string();
+        assert!(has_hint || words == "twice" || words == "UTF-8", "{line}: {error}");
     }
 }
 
 #[tokio::test]
-async fn a_number_whose_value_would_be_altered_is_refused_by_name() {
+async fn lossy_number_is_rejected_with_its_location() {
     let agent = Agent::founder().await;
     let line = "PATCH /api/v1/settings/a";
     for (body, words) in [
@@ -110,32 +110,36 @@ async fn a_number_whose_value_would_be_altered_is_refused_by_name() {
         (r#"{"set": {"limits": [1, {"x": 1e400}]}}"#, "1e400 at set.limits[1].x is larger"),
         (r#"{"set": {"x": 1e-400}}"#, "1e-400 at set.x would become 0.0"),
     ] {
-        let reply = agent.ask(line, body).await;
+        let reply = agent.request(line, body).await;
         let error = reply.json();
         assert_eq!((reply.status, &error["code"]), (400, &json!("bad_request")), "{body}");
         assert!(error["message"].as_str().unwrap().contains(words), "{body}: {error}");
         assert!(error["hint"].as_str().unwrap().contains("in quotes"), "{body}: {error}");
     }
-    assert_eq!(agent.ask("GET /api/v1/settings/a", "").await.status, 404, "nothing was written");
+    assert_eq!(
+        agent.request("GET /api/v1/settings/a", "").await.status,
+        404,
+        "nothing was written"
+    );
 
     let body = "\u{feff}{\"set\": {\"a\": 7e10, \"b\": 1.10, \"c\": \"1.10\"}}\r\n";
-    assert_eq!(agent.ask(line, body).await.status, 200);
-    let fields = &agent.ask("GET /api/v1/settings/a", "").await.json()["fields"];
+    assert_eq!(agent.request(line, body).await.status, 200);
+    let fields = &agent.request("GET /api/v1/settings/a", "").await.json()["fields"];
     assert_eq!(*fields, json!({"a": 7e10, "b": 1.1, "c": "1.10"}));
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_long_is_refused_and_its_sender_gets_to_read_why() {
+async fn oversized_body_gets_a_readable_413() {
     let agent = Agent::start().await;
     let body = format!(r#"{{"name": "{}"}}"#, "x".repeat(3 * 1024 * 1024));
-    let reply = agent.ask("POST /api/v1/create", &body).await;
+    let reply = agent.request("POST /api/v1/create", &body).await;
     assert_eq!((reply.status, &reply.json()["code"]), (413, &json!("too_large")));
-    assert_eq!(agent.ask("GET /api/v1/status", "").await.json()["datacenter"], json!(null));
+    assert_eq!(agent.request("GET /api/v1/status", "").await.json()["datacenter"], json!(null));
 }
 
 /// Without this timeout, a stalled request would hold a connection slot forever.
 #[tokio::test(start_paused = true)]
-async fn a_body_that_does_not_come_is_waited_for_half_a_minute() {
+async fn stalled_request_body_times_out_after_30s() {
     let agent = Agent::start().await;
     let began = tokio::time::Instant::now();
     let head = "POST /api/v1/create HTTP/1.1\r\nhost: x\r\ncontent-length: 20\r\n\r\n{\"name\"";
@@ -145,7 +149,7 @@ async fn a_body_that_does_not_come_is_waited_for_half_a_minute() {
     stream.read_to_string(&mut answer).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("within 30 s"), "{answer}");
     assert_eq!(began.elapsed().as_secs(), 30);
-    assert_eq!(agent.ask_here("GET /api/v1/status").await, 200);
+    assert_eq!(agent.request_status("GET /api/v1/status").await, 200);
 }
 
 /// A valid document size that exceeds the socket buffer.
@@ -153,11 +157,11 @@ const LARGE: usize = 1_000_000;
 
 /// Without this timeout, a client that does not read would hold its connection forever.
 #[tokio::test(start_paused = true)]
-async fn who_does_not_read_an_answer_is_cut_off_after_half_a_minute() {
+async fn unread_response_is_cut_off_after_30s() {
     let agent = Agent::start().await;
-    agent.ask_here(r#"POST /api/v1/create {"name":"lab"}"#).await;
+    agent.request_status(r#"POST /api/v1/create {"name":"lab"}"#).await;
     let large = format!(r#"PATCH /api/v1/settings/a {{"set":{{"x":"{}"}}}}"#, "x".repeat(LARGE));
-    assert_eq!(agent.ask_here(&large).await, 200);
+    assert_eq!(agent.request_status(&large).await, 200);
     let mut stream = tokio::net::UnixStream::connect(&agent.socket).await.unwrap();
     stream.write_all(b"GET /api/v1/settings HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     stream.readable().await.unwrap();
@@ -171,22 +175,22 @@ async fn who_does_not_read_an_answer_is_cut_off_after_half_a_minute() {
 async fn a_path_is_decoded_once() {
     let agent = Agent::founder().await;
     let line = "PATCH /api/v1/settings/a%40b/%C3%A9/c%2Fd";
-    let reply = agent.ask(line, r#"{"set": {"x": 1}}"#).await;
+    let reply = agent.request(line, r#"{"set": {"x": 1}}"#).await;
     assert_eq!(reply.json()["path"], "a@b/é/c/d", "{reply:?}");
-    let twice = agent.ask("PATCH /api/v1/settings/a%252Fb", r#"{"set": {"x": 1}}"#).await;
+    let twice = agent.request("PATCH /api/v1/settings/a%252Fb", r#"{"set": {"x": 1}}"#).await;
     let message = twice.json()["message"].as_str().unwrap().to_owned();
     assert!(twice.status == 400 && message.contains("\"a%2Fb\""), "{twice:?}");
-    let renamed = agent.ask("PATCH /api/v1/members/a%2Fb", r#"{"name": "c"}"#).await;
+    let renamed = agent.request("PATCH /api/v1/members/a%2Fb", r#"{"name": "c"}"#).await;
     let message = renamed.json()["message"].as_str().unwrap().to_owned();
     assert!(renamed.status == 404 && message.contains("\"a/b\""), "{renamed:?}");
 }
 
 #[tokio::test]
-async fn a_write_can_be_bound_to_what_its_writer_saw() {
+async fn if_match_makes_a_write_conditional() {
     let agent = Agent::founder().await;
     let set = |value: u32| format!(r#"{{"set": {{"size": {value}}}}}"#);
-    agent.ask("PATCH /api/v1/settings/a", &set(1)).await;
-    let seen = agent.ask("GET /api/v1/settings/a", "").await;
+    agent.request("PATCH /api/v1/settings/a", &set(1)).await;
+    let seen = agent.request("GET /api/v1/settings/a", "").await;
     let tag = seen.head.lines().find_map(|line| line.strip_prefix("etag: ")).expect("its tag");
     assert_eq!(tag, seen.json()["etag"].to_string(), "{seen:?}");
 
@@ -195,42 +199,42 @@ async fn a_write_can_be_bound_to_what_its_writer_saw() {
     assert_eq!(agent.send(bound(2)).await.status, 200);
     let late = agent.send(bound(3)).await;
     assert_eq!((late.status, &late.json()["code"]), (412, &json!("changed")));
-    let now = agent.ask("GET /api/v1/settings/a", "").await.json();
+    let now = agent.request("GET /api/v1/settings/a", "").await.json();
     assert_eq!(now["fields"], json!({"size": 2}));
 }
 
 #[tokio::test]
-async fn a_stream_resumes_behind_the_last_id() {
+async fn stream_resumes_after_the_last_event_id() {
     let (agent, _other) = Agent::pair().await;
-    let all = agent.ask("GET /api/v1/events?follow=false", "").await;
+    let all = agent.request("GET /api/v1/events?follow=false", "").await;
     assert!(all.head.contains("content-type: text/event-stream"), "{all:?}");
     // The starting position is sent first, as an id without data.
-    let told = |text: &str| -> Vec<(String, bool)> {
+    let parse_events = |text: &str| -> Vec<(String, bool)> {
         let events = text.split("\n\n").filter_map(|event| event.strip_prefix("id: "));
         let parts = events.map(|event| event.split_once('\n').unwrap_or((event, "")));
         parts.map(|(id, rest)| (id.to_owned(), rest.contains("data: "))).collect()
     };
-    let events = told(&all.body);
+    let events = parse_events(&all.body);
     let with_data: Vec<_> = events.iter().filter(|(_, data)| *data).map(|(id, _)| id).collect();
     assert!(with_data.len() >= 2, "{all:?}");
     let (last, before) = (with_data[with_data.len() - 1], with_data[with_data.len() - 2]);
     let line = "GET /api/v1/events?follow=false";
     let rest = agent.send(request(line, &[&format!("last-event-id: {before}")], "")).await;
-    let rest: Vec<_> = told(&rest.body).into_iter().filter(|(_, data)| *data).collect();
+    let rest: Vec<_> = parse_events(&rest.body).into_iter().filter(|(_, data)| *data).collect();
     assert_eq!(rest, [(last.clone(), true)]);
 }
 
 #[tokio::test]
-async fn a_stream_ends_when_its_reader_hangs_up_and_when_the_agent_stops() {
+async fn stream_ends_on_disconnect_and_on_shutdown() {
     let mut agent = Agent::founder().await;
     let reader = agent.open_stream("GET /api/v1/watch").await;
-    agent.is_watched_by(1).await;
+    agent.wait_for_watchers(1).await;
     drop(reader);
-    agent.is_watched_by(0).await;
+    agent.wait_for_watchers(0).await;
 
     let _second = agent.open_stream("GET /api/v1/watch").await;
-    agent.is_watched_by(1).await;
-    agent.hang_up().await;
-    agent.is_watched_by(0).await;
+    agent.wait_for_watchers(1).await;
+    agent.close_socket().await;
+    agent.wait_for_watchers(0).await;
     assert!(!agent.socket.exists());
 }

@@ -23,9 +23,9 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 }
 
 #[tokio::test]
-async fn two_fresh_nodes_become_one_data_center_by_clicking() {
+async fn two_fresh_nodes_form_a_cluster_in_the_web_ui() {
     let (first, second) = (Agent::start().await, Agent::start().await);
-    let (here, there) = (first.signed_in().await, second.signed_in().await);
+    let (here, there) = (first.sign_in_as_root().await, second.sign_in_as_root().await);
     assert!(first.page("/", &here).await.body.contains("is standalone"));
     let nameless = first.post("/create", &here, "name=+").await;
     assert!(nameless.status == 400 && nameless.body.contains("role=\"alert\""), "{nameless:?}");
@@ -59,7 +59,7 @@ async fn two_fresh_nodes_become_one_data_center_by_clicking() {
     assert!(kept.iter().all(|kept| refused.body.contains(kept)), "{refused:?}");
     let joined = second.post("/join", &there, &format!("token={token}&join=true&name=pve-9")).await;
     assert_eq!(joined.status, 303, "{joined:?}");
-    first.sees(2, "alive").await;
+    first.wait_for_members(2, "alive").await;
     for (agent, who) in [(&first, &here), (&second, &there)] {
         let summary = agent.page("/", who).await.body;
         assert!(summary.contains("2 nodes") && summary.contains("pve-9"), "{summary}");
@@ -74,11 +74,11 @@ async fn two_fresh_nodes_become_one_data_center_by_clicking() {
 }
 
 #[tokio::test]
-async fn a_button_saves_a_backup_and_a_node_that_stands_alone_tells_how_to_use_it() {
+async fn backup_downloads_and_start_page_explains_restore() {
     let agent = Agent::start().await;
-    let here = agent.signed_in().await;
+    let here = agent.sign_in_as_root().await;
     assert!(agent.page("/", &here).await.body.contains("<code>peerage restore FILE</code>"));
-    agent.do_it("create lab").await;
+    agent.run_ok("create lab").await;
     let settings = agent.page("/settings", &here).await.body;
     assert!(settings.contains("action=\"/backup\""), "{settings}");
 
@@ -86,16 +86,16 @@ async fn a_button_saves_a_backup_and_a_node_that_stands_alone_tells_how_to_use_i
 
     assert!(saved.head.contains("attachment; filename=\"pve-1.peerage\""), "{}", saved.head);
     assert!(saved.status == 200 && saved.body.starts_with("peerage-store"));
-    let events = agent.do_it("events").await.out;
+    let events = agent.run_ok("events").await.out;
     assert!(events.contains("made a backup of lab"), "{events}");
 }
 
 #[tokio::test]
-async fn what_can_cut_one_off_is_tried_first_and_stays_only_if_somebody_keeps_it() {
+async fn lockout_prone_changes_can_be_made_as_a_trial() {
     let agent = Agent::founder().await;
-    let here = agent.signed_in().await;
+    let here = agent.sign_in_as_root().await;
     let node =
-        agent.do_it("status --json").await.json()["node"]["name"].as_str().unwrap().to_owned();
+        agent.run_ok("status --json").await.json()["node"]["name"].as_str().unwrap().to_owned();
     let page = agent.page(&format!("/nodes/{node}"), &here).await.body;
     assert!(page.contains("href=\"/links\""), "{page}");
     let wrong = agent.post("/links", &here, "links=10.0.0.300&what=try").await;
@@ -107,33 +107,33 @@ async fn what_can_cut_one_off_is_tried_first_and_stays_only_if_somebody_keeps_it
     let kept = agent.page("/links", &here).await.body;
     assert!(!kept.contains("value=\"keep\"") && kept.contains("127.0.0.3:"), "{kept}");
 
-    agent.do_it("user add ada").await;
+    agent.run_ok("user add ada").await;
     let granted =
-        agent.do_it("grant add --to user:ada --role Auditor --path / --json").await.json();
+        agent.run_ok("grant add --to user:ada --role Auditor --path / --json").await.json();
     let id = granted["id"].as_str().unwrap();
     let asked = agent.page(&format!("/permissions/end/{id}"), &here).await.body;
     assert!(asked.contains("name=\"try\""), "{asked}");
     let form = format!("id={id}&try=true");
     assert_eq!(agent.post("/permissions/end", &here, &form).await.status, 303);
-    let grants = agent.do_it("grant list").await.out;
+    let grants = agent.run_ok("grant list").await.out;
     assert!(grants.contains("Auditor (suspended until "), "{grants}");
 }
 
 #[tokio::test]
-async fn who_may_only_look_is_told_so_and_who_is_not_signed_in_comes_back_after_it() {
+async fn auditor_is_denied_and_anonymous_is_redirected() {
     let agent = Agent::founder().await;
-    agent.do_it("user add ada").await;
-    agent.do_it("grant add --to user:ada --role Auditor --path /").await;
+    agent.run_ok("user add ada").await;
+    agent.run_ok("grant add --to user:ada --role Auditor --path /").await;
     let ada = agent.bearer("t", "ada", "read").await;
     assert_eq!(agent.page("/", &ada).await.status, 200);
     let refused = agent.post("/join-information", &ada, "uses=1").await;
     assert!(refused.status == 403 && refused.body.contains("member.invite"), "{refused:?}");
-    let stranger = agent.browse("GET /join-information", &[], "").await;
-    assert!(stranger.head.contains("location: /sign-in?to=/join-information"), "{stranger:?}");
+    let anonymous = agent.browse("GET /join-information", &[], "").await;
+    assert!(anonymous.head.contains("location: /sign-in?to=/join-information"), "{anonymous:?}");
 }
 
 #[tokio::test]
-async fn pages_speak_the_language_of_their_reader_and_keep_a_choice() {
+async fn language_follows_the_browser_until_chosen() {
     let agent = Agent::start().await;
     let page = async |headers: &[&str]| agent.browse("GET /sign-in", headers, "").await.body;
     let chinese = page(&["accept-language: zh-TW,en;q=0.5"]).await;
@@ -145,10 +145,10 @@ async fn pages_speak_the_language_of_their_reader_and_keep_a_choice() {
 }
 
 #[tokio::test]
-async fn who_signed_in_by_a_link_of_the_host_stays_signed_in_when_the_node_leaves() {
+async fn link_session_survives_leaving_the_cluster() {
     let agent = Agent::founder().await;
-    let who = agent.signed_in().await;
-    let status = agent.do_it("status --json").await.json();
+    let who = agent.sign_in_as_root().await;
+    let status = agent.run_ok("status --json").await.json();
     let name = status["node"]["name"].as_str().unwrap();
     let left = agent.post("/leave", &who, &format!("typed={name}&force=true")).await;
     assert!(left.status == 200 && left.body.contains(&format!("{name} has left")), "{left:?}");
@@ -165,11 +165,11 @@ async fn who_signed_in_by_a_link_of_the_host_stays_signed_in_when_the_node_leave
 }
 
 #[tokio::test]
-async fn settings_are_imported_taken_back_and_checked_on_pages() {
+async fn settings_are_imported_rolled_back_and_verified() {
     let agent = Agent::founder().await;
-    let here = agent.signed_in().await;
-    let port = async || agent.do_it("settings get app/web port").await.out;
-    agent.do_it("settings set app/web port=80").await;
+    let here = agent.sign_in_as_root().await;
+    let port = async || agent.run_ok("settings get app/web port").await.out;
+    agent.run_ok("settings set app/web port=80").await;
     let then = agent.node.now().wall_ms;
     while agent.node.now().wall_ms == then {
         tokio::task::yield_now().await;
@@ -195,12 +195,12 @@ async fn settings_are_imported_taken_back_and_checked_on_pages() {
 }
 
 #[tokio::test]
-async fn a_page_shows_secrets_only_when_it_is_asked_to() {
+async fn secrets_are_shown_only_on_request() {
     let agent = Agent::founder().await;
-    let here = agent.signed_in().await;
-    agent.do_it("settings set app/db key=hunter2 --secret").await;
+    let here = agent.sign_in_as_root().await;
+    agent.run_ok("settings set app/db key=hunter2 --secret").await;
     let page = agent.page("/settings/app/db", &here).await.body;
     assert!(page.contains("/reveal/app/db") && !page.contains("hunter2"), "{page}");
     assert!(agent.post("/reveal/app/db", &here, "").await.body.contains("hunter2"));
-    assert!(agent.do_it("events").await.out.contains("the secrets of app/db were shown"));
+    assert!(agent.run_ok("events").await.out.contains("the secrets of app/db were shown"));
 }

@@ -19,7 +19,7 @@ const HIDDEN: &str = "payroll";
 /// Adds the user `ada` with a password and a role on `/`.
 async fn add_ada(agent: &Agent, role: &str) {
     agent.run_with("user add ada --password-stdin", PASSWORD, Default::default()).await;
-    agent.do_it(&format!("grant add --to user:ada --role {role} --path /")).await;
+    agent.run_ok(&format!("grant add --to user:ada --role {role} --path /")).await;
 }
 
 async fn sign_in_ada(agent: &Agent, password: &str) -> String {
@@ -28,25 +28,25 @@ async fn sign_in_ada(agent: &Agent, password: &str) -> String {
 }
 
 async fn status_for(agent: &Agent, who: &str) -> u16 {
-    agent.ask_with("GET /api/v1/status", who, "").await.status
+    agent.request_as("GET /api/v1/status", who, "").await.status
 }
 
 #[tokio::test]
 async fn read_scope_reveals_no_secrets_and_secrets_scope_does() {
     let agent = Agent::founder().await;
     add_ada(&agent, "Administrator").await;
-    agent.do_it("ca init").await;
+    agent.run_ok("ca init").await;
     let reveal =
-        async |who: &str| agent.ask_with("GET /api/v1/settings/ca?reveal=true", who, "").await;
+        async |who: &str| agent.request_as("GET /api/v1/settings/ca?reveal=true", who, "").await;
 
-    let token = agent.do_it("token create default --user ada").await.out;
+    let token = agent.run_ok("token create default --user ada").await.out;
     let refused = reveal(&format!("authorization: Bearer {}", token.trim())).await;
     assert_eq!(refused.status, 403, "{refused:?}");
     assert!(refused.body.contains("--scope secrets"), "{refused:?}");
 
     let who = agent.bearer("reveal", "ada", "secrets").await;
     assert!(reveal(&who).await.body.contains("PRIVATE KEY"));
-    let write = agent.ask_with("PATCH /api/v1/settings/a", &who, r#"{"set":{"x":1}}"#).await;
+    let write = agent.request_as("PATCH /api/v1/settings/a", &who, r#"{"set":{"x":1}}"#).await;
     assert_eq!((write.status, status_for(&agent, &who).await), (403, 403));
 }
 
@@ -54,7 +54,7 @@ async fn read_scope_reveals_no_secrets_and_secrets_scope_does() {
 async fn password_change_lists_the_tokens_and_revokes_them_on_request() {
     let agent = Agent::founder().await;
     add_ada(&agent, "Auditor").await;
-    agent.do_it("user add bob").await;
+    agent.run_ok("user add bob").await;
     let (own, other) =
         (agent.bearer("ci", "ada", "read").await, agent.bearer("b", "bob", "all").await);
     let passwd = async |flags: &str| {
@@ -92,9 +92,9 @@ async fn password_forms_offer_to_revoke_the_tokens() {
     agent.browse("POST /account", &[&ada, FORM], &form(PASSWORD)).await;
     assert_eq!(status_for(&agent, &token).await, 401);
 
-    let (token, root) = (agent.bearer("ci2", "ada", "read").await, agent.signed_in().await);
+    let (token, root) = (agent.bearer("ci2", "ada", "read").await, agent.sign_in_as_root().await);
     assert!(agent.browse("GET /users/ada", &[&root], "").await.body.contains(offer));
-    let id = agent.do_it("user show ada --json").await.json()["id"].as_str().unwrap().to_owned();
+    let id = agent.run_ok("user show ada --json").await.json()["id"].as_str().unwrap().to_owned();
     let form = format!("from=user:{id}&{}", form(""));
     let reset = agent.browse("POST /permissions/password", &[&root, FORM], &form).await;
     assert_eq!((reset.status, status_for(&agent, &token).await), (303, 401), "{reset:?}");
@@ -105,48 +105,48 @@ async fn session_stays_ended_when_its_user_is_enabled_or_renewed() {
     let agent = Agent::founder().await;
     add_ada(&agent, "Auditor").await;
     let session = sign_in_ada(&agent, PASSWORD).await;
-    agent.do_it("user enable ada").await;
-    agent.do_it("user set ada --expires 30d").await;
+    agent.run_ok("user enable ada").await;
+    agent.run_ok("user set ada --expires 30d").await;
     assert_eq!(status_for(&agent, &session).await, 200, "it was never interrupted");
 
-    agent.do_it("user disable ada").await;
-    agent.do_it("user enable ada").await;
+    agent.run_ok("user disable ada").await;
+    agent.run_ok("user enable ada").await;
     assert_eq!(status_for(&agent, &session).await, 401);
 
     let session = sign_in_ada(&agent, PASSWORD).await;
-    agent.do_it("user set ada --expires 1s").await;
+    agent.run_ok("user set ada --expires 1s").await;
     let expires = async {
         while status_for(&agent, &session).await == 200 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(DEADLINE, expires).await.unwrap();
-    agent.do_it("user set ada --expires 0").await;
+    agent.run_ok("user set ada --expires 0").await;
     assert_eq!(status_for(&agent, &session).await, 401);
 }
 
 #[tokio::test]
-async fn forwarded_stream_delivers_nothing_after_its_session_has_ended() {
+async fn forwarded_stream_stops_when_its_session_ends() {
     let (first, second) = Agent::pair().await;
     add_ada(&first, "Auditor").await;
-    second.hears_of_access(&first).await;
+    second.wait_for_access_sync(&first).await;
     // End the session on the forwarding node, then on the target node.
     for (ender, path) in [(&first, "after-a"), (&second, "after-b")] {
         let session = sign_in_ada(&first, PASSWORD).await;
         let mut stream = first.connect().await;
         let watch = request("GET /api/v1/nodes/pve-2/watch", &[&session], "");
         stream.write_all(&watch).await.unwrap();
-        second.is_watched_by(1).await;
+        second.wait_for_watchers(1).await;
 
-        ender.do_it("user sign-out ada").await;
-        second.do_it(&format!("settings set {path} x=1")).await;
+        ender.run_ok("user sign-out ada").await;
+        second.run_ok(&format!("settings set {path} x=1")).await;
 
         let mut received = Vec::new();
         let _ = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut received)).await.unwrap();
         let received = String::from_utf8_lossy(&received);
         assert!(received.starts_with("HTTP/1.1 200") && !received.contains(path), "{received}");
-        second.is_watched_by(0).await;
-        second.hears_of_access(&first).await;
+        second.wait_for_watchers(0).await;
+        second.wait_for_access_sync(&first).await;
     }
 }
 
@@ -155,32 +155,32 @@ async fn forwarded_stream_delivers_nothing_after_its_session_has_ended() {
 async fn with_hidden_documents() -> (Agent, Agent, String) {
     let (first, second) = Agent::pair().await;
     add_ada(&first, "Operator").await;
-    first.do_it("role add Secretive settings.audit settings.modify cert.audit").await;
+    first.run_ok("role add Secretive settings.audit settings.modify cert.audit").await;
     for path in
         ["settings/app/", "settings/templates/", "settings/notify/", "settings/certs/", "certs/"]
     {
         let forbid = format!("--to user:ada --role Secretive --path /{path}{HIDDEN} --forbid");
-        first.do_it(&format!("grant add {forbid}")).await;
+        first.run_ok(&format!("grant add {forbid}")).await;
     }
     let who = first.bearer("limited", "ada", "all").await;
-    second.hears_of_access(&first).await;
+    second.wait_for_access_sync(&first).await;
     (first, second, who)
 }
 
-async fn ask(agent: &Agent, who: &str, line: &str, body: Value) -> Reply {
+async fn api_request(agent: &Agent, who: &str, line: &str, body: Value) -> Reply {
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    agent.ask_with(&line.replacen(' ', " /api/v1/", 1), who, &body).await
+    agent.request_as(&line.replacen(' ', " /api/v1/", 1), who, &body).await
 }
 
 #[tokio::test]
 async fn refusals_and_dry_runs_name_no_hidden_document() {
     let (agent, _second, who) = with_hidden_documents().await;
-    agent.do_it("settings set notify/ops type=sendmail mailto=a@example.org").await;
-    let at = agent.do_it("settings history notify/ops --json").await.json()[0]["at"].clone();
+    agent.run_ok("settings set notify/ops type=sendmail mailto=a@example.org").await;
+    let at = agent.run_ok("settings history notify/ops --json").await.json()[0]["at"].clone();
     let written = agent.node.now().wall_ms;
     until("the clock has moved on", || agent.node.now().wall_ms > written + 1).await;
-    agent.do_it(&format!("settings set notify/{HIDDEN} type=matcher target=ops")).await;
-    agent.do_it(&format!("settings set app/{HIDDEN} salary=4711")).await;
+    agent.run_ok(&format!("settings set notify/{HIDDEN} type=matcher target=ops")).await;
+    agent.run_ok(&format!("settings set app/{HIDDEN} salary=4711")).await;
     let web = json!({"documents": [{"path": "app/web", "fields": {"x": 1}}]});
     let bulk = [
         ("POST revert", json!({"at": at, "dry_run": true})),
@@ -190,20 +190,20 @@ async fn refusals_and_dry_runs_name_no_hidden_document() {
         ("DELETE settings/notify/ops?force=true", Value::Null),
     ];
     for (line, body) in bulk.clone() {
-        let reply = ask(&agent, &who, line, body).await;
+        let reply = api_request(&agent, &who, line, body).await;
         assert!(reply.status == 403 && !reply.body.contains(HIDDEN), "{line}: {reply:?}");
     }
 
     // A user who may write but not read learns neither names nor values.
-    agent.do_it("role add Writer settings.modify").await;
-    agent.do_it("user add bob").await;
-    agent.do_it("grant add --to user:bob --role Writer --path /").await;
+    agent.run_ok("role add Writer settings.modify").await;
+    agent.run_ok("user add bob").await;
+    agent.run_ok("grant add --to user:bob --role Writer --path /").await;
     let writer = agent.bearer("writer", "bob", "all").await;
     let guess = json!({"documents": [{"path": format!("app/{HIDDEN}"), "fields": {"salary": 1}}]});
-    let reply = ask(&agent, &writer, "POST apply?dry_run=true", guess).await;
+    let reply = api_request(&agent, &writer, "POST apply?dry_run=true", guess).await;
     assert!(reply.status == 200 && !reply.body.contains("4711"), "{reply:?}");
     for (line, body) in bulk {
-        let reply = ask(&agent, &writer, line, body).await;
+        let reply = api_request(&agent, &writer, line, body).await;
         assert!(reply.status == 200 && !reply.body.contains(HIDDEN), "{line}: {reply:?}");
     }
 }
@@ -224,11 +224,11 @@ async fn events_and_notices_name_no_hidden_document() {
         "settings set templates/web text=y file=/no/such/file wait=0".to_owned(),
         "settings set app/web x=1".to_owned(),
     ] {
-        first.do_it(&words).await;
+        first.run_ok(&words).await;
     }
     let all_fail = async {
         loop {
-            let statuses = [first.do_it("status").await, second.do_it("status").await];
+            let statuses = [first.run_ok("status").await, second.run_ok("status").await];
             let count = |section: &str| {
                 let name = format!("{section}/{HIDDEN}");
                 statuses
@@ -248,7 +248,7 @@ async fn events_and_notices_name_no_hidden_document() {
     let mut leaks = Vec::new();
     for path in ["status", "members", "lag", "events?follow=false", "effects/templates/web"] {
         for line in [format!("GET {path}"), format!("GET nodes/pve-2/{path}")] {
-            let reply = ask(&first, &who, &line, Value::Null).await;
+            let reply = api_request(&first, &who, &line, Value::Null).await;
             assert_eq!(reply.status, 200, "{line}: {reply:?}");
             // Operators may list the grants, and the deny rules contain their paths.
             let lines = reply.body.lines().filter(|line| !line.contains("\"kind\":\"access\""));
@@ -263,23 +263,26 @@ async fn events_and_notices_name_no_hidden_document() {
         leaks.extend(named.into_iter().filter(|name| reply.body.contains(name)));
     }
     assert!(leaks.is_empty(), "{leaks:#?}");
-    let status = ask(&first, &who, "GET status", Value::Null).await.body;
+    let status = api_request(&first, &who, "GET status", Value::Null).await.body;
     assert!(status.contains("\"consumers\""), "the notice itself stays: {status}");
 }
 
 #[tokio::test]
-async fn create_says_who_can_read_and_private_replaces_that_grant() {
+async fn create_warns_of_open_access_unless_private() {
     let open = Agent::start().await;
-    let said = open.do_it("create lab").await;
-    assert!(said.err.contains("every user of") && said.err.contains("default:others"), "{said:?}");
+    let output = open.run_ok("create lab").await;
+    assert!(
+        output.err.contains("every user of") && output.err.contains("default:others"),
+        "{output:?}"
+    );
 
     let (by_command, by_form) = (Agent::start().await, Agent::start().await);
-    by_command.do_it("create lab --private").await;
-    let root = by_form.signed_in().await;
+    by_command.run_ok("create lab --private").await;
+    let root = by_form.sign_in_as_root().await;
     assert!(by_form.browse("GET /", &[&root], "").await.body.contains("name=\"private\""));
     by_form.browse("POST /create", &[&root, FORM], "name=lab&private=true").await;
     for agent in [by_command, by_form] {
-        let grants = agent.do_it("grant list --json").await.json();
+        let grants = agent.run_ok("grant list --json").await.json();
         let of_others = grants.as_array().unwrap().iter().filter(|it| it["to"] == "local:others");
         let of_others: Vec<_> = of_others.map(|it| (&it["role"], &it["path"])).collect();
         assert_eq!(of_others, [(&json!("StatusViewer"), &json!("/nodes"))]);

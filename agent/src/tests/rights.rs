@@ -16,10 +16,10 @@ use super::{DEADLINE, Reply, exchange, request};
 /// The uid and gid of `nobody` on Linux.
 const NOBODY: u32 = 65_534;
 
-/// The documented privilege of each operation, and its path for the example that [`filled`] builds.
+/// The documented privilege of each operation, and its path for the example that [`fill_params`] builds.
 /// `own` is the caller's own account, and `any` is any path on which the caller has the privilege.
 /// A new operation needs a row here.
-const TAKES: &[(&str, &str, &str, &str)] = &[
+const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "status", "node.audit", "/nodes/self"),
     ("POST", "create", "dc.modify", "/"),
     ("PATCH", "datacenter", "dc.modify", "/"),
@@ -132,7 +132,7 @@ const TAKES: &[(&str, &str, &str, &str)] = &[
 /// The kinds of callers. Their expected privileges are an independent oracle that knows only the
 /// roles and paths granted below.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum CallerKind {
     /// Role Administrator on /.
     Administrator,
     /// Role Auditor on /.
@@ -149,7 +149,7 @@ enum Who {
     Other,
 }
 
-impl Who {
+impl CallerKind {
     /// Returns whether this caller has a privilege on a path.
     fn may(self, verb: &str, on: &str) -> bool {
         let audits = verb.ends_with(".audit");
@@ -170,8 +170,8 @@ impl Who {
 }
 
 #[test]
-fn each_operation_takes_what_people_were_told() {
-    let mut rows = TAKES.to_vec();
+fn each_operation_requires_its_documented_privilege() {
+    let mut rows = REQUIRED_PRIVILEGES.to_vec();
     macro_rules! each {
         ($($operation:ty),*) => { $(
             let (method, path) = (<$operation>::METHOD.name(), <$operation>::PATH);
@@ -213,7 +213,7 @@ fn kind<O: Operation>() -> Kind {
 }
 
 #[tokio::test]
-async fn the_truth_table_holds_over_https_and_through_another_node() {
+async fn permissions_hold_over_https_and_when_forwarded() {
     check_truth_table(false).await;
 }
 
@@ -232,27 +232,27 @@ async fn check_truth_table(with_local_user: bool) {
         "grant add --to user:barry --role Administrator --path /",
         "grant add --to user:barry --role SettingsEditor --path / --forbid",
     ] {
-        first.do_it(words).await;
+        first.run_ok(words).await;
     }
     // A session has all privileges of its user. A token cannot manage credentials unless its scope
     // allows it.
-    let mut callers = vec![(Who::Reader, first.bearer("reader", "ada", "read").await)];
+    let mut callers = vec![(CallerKind::Reader, first.bearer("reader", "ada", "read").await)];
     for (who, name) in [
-        (Who::Administrator, "ada"),
-        (Who::Auditor, "audrey"),
-        (Who::Editor, "eddy"),
-        (Who::Newcomer, "newt"),
-        (Who::Barred, "barry"),
+        (CallerKind::Administrator, "ada"),
+        (CallerKind::Auditor, "audrey"),
+        (CallerKind::Editor, "eddy"),
+        (CallerKind::Newcomer, "newt"),
+        (CallerKind::Barred, "barry"),
     ] {
         let run = format!("user passwd {name} --password-stdin");
-        let said = first.run_with(&run, "violet tram under cheese\n", Default::default()).await;
-        assert!(said.err.contains("a new password"), "{said:?}");
+        let output = first.run_with(&run, "violet tram under cheese\n", Default::default()).await;
+        assert!(output.err.contains("a new password"), "{output:?}");
         let form = format!("name={name}&password=violet+tram+under+cheese");
         callers.push((who, first.sign_in(&form).await.unwrap()));
     }
-    second.hears_of_access(&first).await;
+    second.wait_for_access_sync(&first).await;
     let mut asked = 0;
-    for (method, path, verb, on) in TAKES {
+    for (method, path, verb, on) in REQUIRED_PRIVILEGES {
         // Give streams an invalid query, which is rejected after the permission check.
         let query = match *path {
             "events" | "watch" | "guest-changes" => "?nonsense=1",
@@ -260,12 +260,12 @@ async fn check_truth_table(with_local_user: bool) {
             "access/users/{user}/can" => "?right=settings.audit&path=/",
             _ => "",
         };
-        let path = filled(path) + query;
+        let path = fill_params(path) + query;
         // The agent rejects a caller who has the privilege nowhere before it reads the body. This
         // body is malformed, so nothing is changed.
         let has_body = ["POST", "PATCH"].contains(method);
         let (on, body) = if has_body { ("any", "{") } else { (*on, "") };
-        let expect = |who: Who, reply: &Reply, way: &str| {
+        let expect = |who: CallerKind, reply: &Reply, way: &str| {
             // The sign-in link has no field that could be malformed.
             let may = who.may(verb, on);
             assert_eq!(reply.status != 403, may, "{who:?} {way} {method} {path}: {reply:?}");
@@ -279,21 +279,25 @@ async fn check_truth_table(with_local_user: bool) {
         };
         for (who, header) in &callers {
             let line = format!("{method} /api/v1/{path}");
-            expect(*who, &first.ask_with(&line, header, body).await, "over HTTPS");
+            expect(*who, &first.request_as(&line, header, body).await, "over HTTPS");
             let line = format!("{method} /api/v1/nodes/pve-2/{path}");
-            expect(*who, &first.ask_with(&line, header, body).await, "through pve-1");
+            expect(*who, &first.request_as(&line, header, body).await, "through pve-1");
             asked += 2;
         }
         if with_local_user {
             let line = format!("{method} /api/v1/{path}");
-            expect(Who::Other, &as_nobody(&first.socket, &line, body).await, "on the socket");
+            expect(
+                CallerKind::Other,
+                &as_nobody(&first.socket, &line, body).await,
+                "on the socket",
+            );
             let line = format!("{method} /api/v1/nodes/pve-2/{path}");
             let reply = as_nobody(&first.socket, &line, body).await;
-            expect(Who::Other, &reply, "on the socket, through pve-1");
+            expect(CallerKind::Other, &reply, "on the socket, through pve-1");
         }
         let line = format!("{method} /api/v1/{path}");
-        let stranger = first.browse(&line, &[], body).await;
-        assert_eq!(stranger.status, 401, "{line}: {stranger:?}");
+        let anonymous = first.browse(&line, &[], body).await;
+        assert_eq!(anonymous.status, 401, "{line}: {anonymous:?}");
     }
     assert!(asked > 600, "{asked}");
 }
@@ -301,30 +305,30 @@ async fn check_truth_table(with_local_user: bool) {
 /// A backup contains all settings and, with an identity, the keys that let a host take the node's
 /// place.
 #[tokio::test]
-async fn a_backup_is_for_those_who_may_see_all_of_it_and_its_keys_are_for_root() {
+async fn backup_needs_full_access_and_its_keys_need_root() {
     let agent = Agent::founder().await;
-    agent.do_it("user add ada").await;
-    agent.do_it("grant add --to user:ada --role Administrator --path /").await;
+    agent.run_ok("user add ada").await;
+    agent.run_ok("grant add --to user:ada --role Administrator --path /").await;
     let ada = agent.bearer("ci", "ada", "Administrator@/").await;
-    let ask = async |body: &str| agent.ask_with("POST /api/v1/backup", &ada, body).await;
+    let ask = async |body: &str| agent.request_as("POST /api/v1/backup", &ada, body).await;
     assert_eq!(ask("{}").await.status, 200);
     let keys = ask(r#"{"with_identity": true}"#).await;
     assert!(keys.status == 403 && keys.body.contains("only root of this host"), "{keys:?}");
-    agent.do_it("grant add --to user:ada --role SettingsEditor --path /settings/x --forbid").await;
+    agent.run_ok("grant add --to user:ada --role SettingsEditor --path /settings/x --forbid").await;
     let barred = ask("{}").await;
     assert!(barred.status == 403 && barred.body.contains("settings.audit"), "{barred:?}");
 }
 
 /// Every privilege that an operation requires can be granted.
 #[test]
-fn what_operations_take_can_be_granted() {
-    for (_, path, verb, _) in TAKES {
+fn required_privileges_are_grantable() {
+    for (_, path, verb, _) in REQUIRED_PRIVILEGES {
         assert!(verb.parse::<Verb>().is_ok(), "{path}");
     }
 }
 
 /// Returns the path with a value in place of each parameter.
-fn filled(path: &str) -> String {
+fn fill_params(path: &str) -> String {
     let path = path.replace("{engine}", "lxc");
     let words: Vec<&str> =
         path.split('/').map(|word| if word.starts_with('{') { "x" } else { word }).collect();
@@ -333,12 +337,12 @@ fn filled(path: &str) -> String {
 
 /// Sends a request as an unprivileged local user.
 async fn as_nobody(socket: &Path, line: &str, body: &str) -> Reply {
-    let (stream, request) = (connection_of_nobody(socket).await, request(line, &[], body));
+    let (stream, request) = (connect_as_nobody(socket).await, request(line, &[], body));
     tokio::task::spawn_blocking(move || exchange(stream, &request)).await.unwrap()
 }
 
 /// Connects as an unprivileged local user.
-async fn connection_of_nobody(socket: &Path) -> UnixStream {
+async fn connect_as_nobody(socket: &Path) -> UnixStream {
     assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let socket = socket.to_owned();
     let connect = move || {
@@ -368,14 +372,14 @@ mod system {
     use super::*;
 
     #[tokio::test]
-    async fn the_truth_table_holds_on_the_socket_over_https_and_through_another_node() {
+    async fn permissions_hold_for_local_users_too() {
         check_truth_table(true).await;
     }
 
     #[tokio::test]
     async fn private_cluster_leaves_other_users_status_and_members() {
         let first = Agent::start().await;
-        first.do_it("create lab --private").await;
+        first.run_ok("create lab --private").await;
         let second = first.with_member("pve-2").await;
         let allowed = ["status", "members", "nodes/pve-1/status"];
         let refused = [
@@ -404,54 +408,54 @@ mod system {
     }
 
     #[tokio::test]
-    async fn a_member_of_the_group_writes_and_is_told_as_the_one_who_did() {
+    async fn group_member_writes_and_is_recorded_as_the_actor() {
         let (_folder, groups) = groups_file(&format!("peerage:x:{NOBODY}:\n"));
-        let agent = Agent::start_for(groups).await;
+        let agent = Agent::start_with_groups(groups).await;
         let created = as_nobody(&agent.socket, "POST /api/v1/create", r#"{"name": "lab"}"#).await;
         assert_eq!(created.status, 200, "{created:?}");
         as_nobody(&agent.socket, "PATCH /api/v1/settings/a", r#"{"set": {"x": 1}}"#).await;
-        let history = agent.ask("GET /api/v1/history/a", "").await.json();
+        let history = agent.request("GET /api/v1/history/a", "").await.json();
         let actor = history[0]["actor"].as_str().unwrap();
         assert!(actor == "nobody" || actor == "uid 65534", "{history}");
     }
 
     /// An open connection must not keep the permissions that it had when it was made.
     #[tokio::test]
-    async fn who_is_taken_out_of_the_group_may_do_no_more_from_the_next_call_on() {
+    async fn group_removal_applies_to_an_open_connection() {
         let (_folder, groups) = groups_file("peerage:x:64999:\n");
-        let agent = Agent::start_for(groups.clone()).await;
-        agent.do_it("create lab").await;
-        let mut open = connection_of_nobody(&agent.socket).await;
+        let agent = Agent::start_with_groups(groups.clone()).await;
+        agent.run_ok("create lab").await;
+        let mut open = connect_as_nobody(&agent.socket).await;
         for (id, status) in [(64_999, 403), (NOBODY, 200), (64_998, 403)] {
             std::fs::write(&groups, format!("peerage:x:{id}:\n")).unwrap();
             let line = "PATCH /api/v1/settings/a";
-            let (told, back) = tokio::task::spawn_blocking(move || {
-                let told = on_open(&mut open, line, r#"{"set": {"x": 1}}"#);
-                (told, open)
+            let (received, back) = tokio::task::spawn_blocking(move || {
+                let received = request_on_open(&mut open, line, r#"{"set": {"x": 1}}"#);
+                (received, open)
             })
             .await
             .unwrap();
             open = back;
-            assert_eq!(told, status, "group {id}");
+            assert_eq!(received, status, "group {id}");
         }
     }
 
     #[tokio::test]
-    async fn a_list_and_a_stream_show_what_their_reader_may_see() {
+    async fn lists_and_streams_are_filtered_by_permission() {
         let agent = Agent::start().await;
-        agent.do_it("create lab").await;
-        agent.do_it("grant remove default:others").await;
-        agent.do_it("grant add --to local:others --role Auditor --path /settings/storages").await;
+        agent.run_ok("create lab").await;
+        agent.run_ok("grant remove default:others").await;
+        agent.run_ok("grant add --to local:others --role Auditor --path /settings/storages").await;
         let from = agent.node.changes().latest();
         for path in ["dns", "storages/nas1", "storages/nas2", "zone"] {
             let set = [("x".to_owned(), json!(1))].into();
-            agent.ask_inside(SetFields { path: path.into(), set, ..SetFields::default() }).await;
+            agent.call_as_root(SetFields { path: path.into(), set, ..SetFields::default() }).await;
         }
         let paths = |reply: &Reply| -> Vec<String> {
             let list = reply.json().as_array().unwrap().clone();
             list.iter().map(|document| document["path"].as_str().unwrap().to_owned()).collect()
         };
-        let all = agent.ask("GET /api/v1/settings", "").await;
+        let all = agent.request("GET /api/v1/settings", "").await;
         assert_eq!(paths(&all), ["dns", "storages/nas1", "storages/nas2", "zone"]);
         let seen = as_nobody(&agent.socket, "GET /api/v1/settings", "").await;
         assert_eq!(paths(&seen), ["storages/nas1", "storages/nas2"]);
@@ -467,9 +471,9 @@ mod system {
         let members = as_nobody(&agent.socket, "GET /api/v1/members", "").await;
         assert_eq!(members.body, "[]\n", "an auditor of other paths sees no member");
 
-        let mut stream = connection_of_nobody(&agent.socket).await;
+        let mut stream = connect_as_nobody(&agent.socket).await;
         let watch = request("GET /api/v1/watch", &[&format!("last-event-id: {from}")], "");
-        let told = tokio::task::spawn_blocking(move || {
+        let received = tokio::task::spawn_blocking(move || {
             stream.write_all(&watch).unwrap();
             let (mut text, mut piece) = (String::new(), [0; 4096]);
             while !text.contains("storages/nas2") {
@@ -481,9 +485,12 @@ mod system {
         })
         .await
         .unwrap();
-        assert!(told.contains("storages/nas1") && !told.contains("dns"), "{told}");
+        assert!(received.contains("storages/nas1") && !received.contains("dns"), "{received}");
         // The stream position also advances past the events that are hidden from the reader.
-        assert!(told.matches("\nid: ").count() > told.matches("\ndata: ").count(), "{told}");
+        assert!(
+            received.matches("\nid: ").count() > received.matches("\ndata: ").count(),
+            "{received}"
+        );
     }
 
     fn groups_file(text: &str) -> (tempfile::TempDir, PathBuf) {
@@ -494,7 +501,7 @@ mod system {
     }
 
     /// Sends a request on a connection that stays open, and returns the response status.
-    fn on_open(stream: &mut UnixStream, line: &str, body: &str) -> u16 {
+    fn request_on_open(stream: &mut UnixStream, line: &str, body: &str) -> u16 {
         let length = body.len();
         let text = format!("{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
         stream.write_all(text.as_bytes()).unwrap();

@@ -17,15 +17,15 @@ const CIFS: &str =
     "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";
 
 async fn set_password(agent: &Agent, password: &str) -> String {
-    let said =
+    let output =
         agent.run_with(&format!("{CIFS} --json --wait all"), password, Default::default()).await;
-    assert_eq!(said.exit, Exit::Done, "{said:?}");
-    said.json()["changed"].to_string()
+    assert_eq!(output.exit, Exit::Done, "{output:?}");
+    output.json()["changed"].to_string()
 }
 
 /// Waits until a member can decrypt the password. Members request the key only once the first
 /// secret exists.
-async fn reveals(agent: &Agent, password: &str) {
+async fn wait_for_reveal(agent: &Agent, password: &str) {
     let words = "settings get storage/w1 password --reveal";
     let reads = async {
         while agent.run(words).await.out.trim_end() != password {
@@ -37,7 +37,7 @@ async fn reveals(agent: &Agent, password: &str) {
 }
 
 #[tokio::test]
-async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
+async fn secret_is_encrypted_and_revealed_on_each_member() {
     let (first, second) = Agent::pair().await;
     assert_eq!(set_password(&first, "hunter2").await, "true");
     assert_eq!(set_password(&first, "hunter2").await, "false", "the same value is not a change");
@@ -50,19 +50,19 @@ async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
         "settings export",
         "events",
     ] {
-        let said = second.do_it(words).await;
+        let output = second.run_ok(words).await;
         assert!(
-            !said.out.contains("hunter2") && !said.err.contains("hunter2"),
-            "{words}: {said:?}"
+            !output.out.contains("hunter2") && !output.err.contains("hunter2"),
+            "{words}: {output:?}"
         );
     }
-    assert!(second.do_it("settings get storage/w1").await.out.contains("(secret)"));
+    assert!(second.run_ok("settings get storage/w1").await.out.contains("(secret)"));
     let refused = second.run("settings get storage/w1 password").await;
     assert!(refused.exit == Exit::Refused && refused.err.contains("--reveal"), "{refused:?}");
     for agent in [&first, &second] {
-        reveals(agent, "hunter2").await;
+        wait_for_reveal(agent, "hunter2").await;
     }
-    let events = second.do_it("events").await.out;
+    let events = second.run_ok("events").await.out;
     let shown = format!("the secrets of storage/w1 were shown to {}", super::own_name());
     assert!(events.contains(&shown), "{events}");
 
@@ -85,7 +85,7 @@ async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
     }
 
     // An exported secret can be imported again, but only at its original path.
-    let export = first.do_it("settings export").await.out;
+    let export = first.run_ok("settings export").await.out;
     let again = first.run_with("settings apply -f - --json", &export, Default::default()).await;
     assert_eq!(again.json()["changed"], json!(0), "{again:?}");
     let elsewhere = export.replace("storage/w1", "storage/w2");
@@ -94,60 +94,60 @@ async fn a_secret_is_sealed_everywhere_and_opened_on_each_member() {
 }
 
 #[tokio::test]
-async fn who_may_read_settings_may_not_see_secrets() {
+async fn settings_auditor_cannot_reveal_secrets() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set app/web key=hunter2 port=80 --secret").await;
-    assert!(agent.do_it("settings set app/web key=hunter3").await.err.contains("key is a secret"));
-    let sealed = agent.do_it("settings get app/web --json").await.json();
+    agent.run_ok("settings set app/web key=hunter2 port=80 --secret").await;
+    assert!(agent.run_ok("settings set app/web key=hunter3").await.err.contains("key is a secret"));
+    let sealed = agent.run_ok("settings get app/web --json").await.json();
     assert!(sealed["fields"]["key"]["$sealed"].is_string(), "it stays a secret: {sealed}");
-    agent.do_it("user add alice").await;
-    agent.do_it("grant add --to user:alice --role Auditor --path /").await;
-    let token = agent.do_it("token create ci --user alice").await.out;
+    agent.run_ok("user add alice").await;
+    agent.run_ok("grant add --to user:alice --role Auditor --path /").await;
+    let token = agent.run_ok("token create ci --user alice").await.out;
     let who = format!("authorization: Bearer {}", token.trim());
-    let plain = agent.ask_with("GET /api/v1/settings/app/web", &who, "").await;
+    let plain = agent.request_as("GET /api/v1/settings/app/web", &who, "").await;
     assert_eq!(plain.status, 200, "{plain:?}");
-    let revealed = agent.ask_with("GET /api/v1/settings/app/web?reveal=true", &who, "").await;
+    let revealed = agent.request_as("GET /api/v1/settings/app/web?reveal=true", &who, "").await;
     assert_eq!(revealed.status, 403, "{revealed:?}");
     assert!(!plain.body.contains("hunter3") && !revealed.body.contains("hunter3"));
-    let revealed = agent.do_it("settings get app/web --reveal --json").await.json();
+    let revealed = agent.run_ok("settings get app/web --reveal --json").await.json();
     assert_eq!(revealed["fields"], json!({"key": "hunter3", "port": 80}));
 }
 
 #[tokio::test]
-async fn what_a_removed_node_knew_is_listed_until_it_is_set_anew() {
+async fn exposed_secret_is_listed_until_rotated() {
     let (first, second) = Agent::pair().await;
     set_password(&first, "hunter2").await;
-    reveals(&second, "hunter2").await;
-    assert!(first.do_it("settings secrets").await.out.is_empty());
-    let removed = first.do_it("remove pve-2 --force").await;
+    wait_for_reveal(&second, "hunter2").await;
+    assert!(first.run_ok("settings secrets").await.out.is_empty());
+    let removed = first.run_ok("remove pve-2 --force").await;
     assert!(removed.err.contains("1 secret"), "{removed:?}");
-    let exposed = first.do_it("settings secrets --json").await.json();
+    let exposed = first.run_ok("settings secrets --json").await.json();
     let expected = json!([{"path": "storage/w1", "field": "password", "known_to": ["pve-2"]}]);
     assert_eq!(exposed, expected);
-    let page = first.browse("GET /settings", &[&first.signed_in().await], "").await.body;
+    let page = first.browse("GET /settings", &[&first.sign_in_as_root().await], "").await.body;
     assert!(page.contains("storage/w1</a> <code>password</code>"), "{page}");
     assert_eq!(set_password(&first, "hunter2").await, "false", "that one is known");
     assert_eq!(set_password(&first, "hunter3").await, "true");
-    assert_eq!(first.do_it("settings secrets --json").await.json(), json!([]));
+    assert_eq!(first.run_ok("settings secrets --json").await.json(), json!([]));
     // Reverting to the old secret puts it back on the list.
-    let history = first.do_it("settings history storage/w1 --json").await.json();
+    let history = first.run_ok("settings history storage/w1 --json").await.json();
     let stamp = history[1]["stamp"].as_str().unwrap();
-    first.do_it(&format!("settings revert storage/w1 {stamp}")).await;
-    assert_eq!(first.do_it("settings secrets --json").await.json(), expected);
-    assert_eq!(first.do_it("settings get storage/w1 password --reveal").await.out, "hunter2\n");
+    first.run_ok(&format!("settings revert storage/w1 {stamp}")).await;
+    assert_eq!(first.run_ok("settings secrets --json").await.json(), expected);
+    assert_eq!(first.run_ok("settings get storage/w1 password --reveal").await.out, "hunter2\n");
     drop(second);
 }
 
 #[tokio::test]
-async fn who_joins_can_read_secrets_at_once() {
+async fn new_member_can_read_secrets_at_once() {
     let first = Agent::founder().await;
     set_password(&first, "hunter2").await;
     let second = first.with_member("pve-2").await;
-    reveals(&second, "hunter2").await;
+    wait_for_reveal(&second, "hunter2").await;
 }
 
 #[tokio::test]
-async fn a_secret_goes_to_another_server_only_for_those_who_know_it() {
+async fn redirecting_a_secret_requires_knowing_it() {
     let agent = Agent::founder().await;
     for words in [
         "settings set notify/phone type=gotify server=http://127.0.0.1 token=hunter2",
@@ -155,9 +155,9 @@ async fn a_secret_goes_to_another_server_only_for_those_who_know_it() {
         "role add writer settings.audit settings.modify",
         "grant add --to user:alice --role writer --path /",
     ] {
-        agent.do_it(words).await;
+        agent.run_ok(words).await;
     }
-    let token = agent.do_it("token create ci --user alice --scope all").await.out;
+    let token = agent.run_ok("token create ci --user alice --scope all").await.out;
     let who = format!("authorization: Bearer {}", token.trim());
     for (set, status) in [
         (json!({"server": "http://127.0.0.6"}), 403),
@@ -165,15 +165,15 @@ async fn a_secret_goes_to_another_server_only_for_those_who_know_it() {
         (json!({"server": "http://127.0.0.6", "token": "her own"}), 200),
     ] {
         let body = json!({ "set": set }).to_string();
-        let answer = agent.ask_with("PATCH /api/v1/settings/notify/phone", &who, &body).await;
+        let answer = agent.request_as("PATCH /api/v1/settings/notify/phone", &who, &body).await;
         assert_eq!(answer.status, status, "{set}: {answer:?}");
     }
 }
 
 /// Adds the user `eve` with a role, and returns the header with her token.
-async fn eve(agent: &Agent, role: &str) -> String {
-    agent.do_it("user add eve").await;
-    agent.do_it(&format!("grant add --to user:eve --role {role} --path /")).await;
+async fn add_eve(agent: &Agent, role: &str) -> String {
+    agent.run_ok("user add eve").await;
+    agent.run_ok(&format!("grant add --to user:eve --role {role} --path /")).await;
     agent.bearer("eve", "eve", "all").await
 }
 
@@ -185,12 +185,12 @@ async fn write_unchecked(agent: &Agent, path: &str, field: &str, value: Value) {
 }
 
 #[tokio::test]
-async fn imported_key_moves_only_for_those_who_supply_or_may_read_it() {
+async fn moving_an_imported_key_requires_knowing_it() {
     let agent = Agent::founder().await;
-    let (eve, (chain, key)) = (eve(&agent, "Operator").await, self_signed());
+    let (eve, (chain, key)) = (add_eve(&agent, "Operator").await, self_signed());
     let import = async |fields: Value| {
         let body = json!({"chain": chain, "key": key, "fields": fields}).to_string();
-        agent.ask_with("POST /api/v1/certs/shop/import", &eve, &body).await
+        agent.request_as("POST /api/v1/certs/shop/import", &eve, &body).await
     };
     let imported = import(json!({"folder": "/etc/ssl/shop"})).await;
     assert_eq!(imported.status, 200, "{imported:?}");
@@ -199,15 +199,15 @@ async fn imported_key_moves_only_for_those_who_supply_or_may_read_it() {
         ("PATCH /api/v1/settings/certs/shop", r#"{"set": {"owner": "nobody"}}"#),
         ("POST /api/v1/certs/shop", r#"{"fields": {"owner": "nobody"}}"#),
     ] {
-        let refused = agent.ask_with(line, &eve, body).await;
+        let refused = agent.request_as(line, &eve, body).await;
         assert!(refused.status == 403 && refused.body.contains("import"), "{refused:?}");
     }
     assert_eq!(import(json!({"owner": "www-data"})).await.status, 200);
-    assert_eq!(agent.do_it("settings approve --json").await.json(), json!([]));
+    assert_eq!(agent.run_ok("settings approve --json").await.json(), json!([]));
 
     write_unchecked(&agent, "certs/shop", "owner", json!("nobody")).await;
     let withheld = async {
-        while !agent.do_it("cert show shop --json").await.out.contains("settings approve") {
+        while !agent.run_ok("cert show shop --json").await.out.contains("settings approve") {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -221,7 +221,7 @@ async fn acme_plugin_and_account_do_not_use_unapproved_secrets() {
         "settings set acme/plugins/dns type=rfc2136 server=127.0.0.1 key-name=k key=aHVudGVyMg==",
         "settings set acme/accounts/ca directory=https://127.0.0.1:1/ url=https://127.0.0.1:1/a",
     ] {
-        agent.do_it(words).await;
+        agent.run_ok(words).await;
     }
     let key = crate::certs::x509::generate(KeyType::P256).unwrap();
     agent.run_with("settings set acme/accounts/ca key=-", &key, Default::default()).await;
@@ -235,17 +235,17 @@ async fn acme_plugin_and_account_do_not_use_unapproved_secrets() {
 }
 
 #[tokio::test]
-async fn document_page_shows_a_withheld_secret_and_approves_only_what_it_showed() {
+async fn document_page_approves_only_the_shown_destination() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set credentials/db value=hunter2 units=db.service").await;
+    agent.run_ok("settings set credentials/db value=hunter2 units=db.service").await;
     write_unchecked(&agent, "credentials/db", "units", json!(["<b>.service"])).await;
-    let (root, eve) = (agent.signed_in().await, eve(&agent, "SettingsEditor").await);
+    let (root, eve) = (agent.sign_in_as_root().await, add_eve(&agent, "SettingsEditor").await);
     let page =
         async |who: &str| agent.browse("GET /settings/credentials/db", &[who], "").await.body;
     let (form, kind) =
         ("/approve/credentials/db", "content-type: application/x-www-form-urlencoded");
     let etag = async || {
-        let pending = agent.do_it("settings approve --json").await.json();
+        let pending = agent.run_ok("settings approve --json").await.json();
         format!("etag={}", pending[0]["etag"].as_str().unwrap())
     };
     let approve =
@@ -261,62 +261,64 @@ async fn document_page_shows_a_withheld_secret_and_approves_only_what_it_showed(
     assert_eq!(approve(stale).await.status, 412);
     assert_eq!(approve(etag().await).await.status, 303);
     assert!(!page(&root).await.contains("withheld"));
-    assert!(agent.do_it("settings approve credentials/db").await.err.contains("needs no approval"));
+    assert!(
+        agent.run_ok("settings approve credentials/db").await.err.contains("needs no approval")
+    );
     assert_eq!(agent.run("settings approve credentials/none").await.exit, Exit::NotFound);
 }
 
 #[tokio::test]
 async fn restore_keeps_approvals_and_private_permissions() {
     let old = Agent::start().await;
-    old.do_it("create lab --private").await;
+    old.run_ok("create lab --private").await;
     for name in ["good", "bad"] {
-        old.do_it(&format!("settings set templates/{name} text=x file=/{name} secrets=app/db"))
+        old.run_ok(&format!("settings set templates/{name} text=x file=/{name} secrets=app/db"))
             .await;
     }
     write_unchecked(&old, "templates/bad", "owner", json!("nobody")).await;
     let backup = old.folder().join("backup.peerage");
-    old.do_it(&format!("backup {}", backup.display())).await;
+    old.run_ok(&format!("backup {}", backup.display())).await;
 
     let new = Agent::start().await;
-    new.do_it(&format!("restore {} --yes", backup.display())).await;
+    new.run_ok(&format!("restore {} --yes", backup.display())).await;
 
-    let pending = new.do_it("settings approve --json").await.json();
+    let pending = new.run_ok("settings approve --json").await.json();
     assert_eq!((&pending[0]["path"], &pending[1]), (&json!("templates/bad"), &Value::Null));
-    let grants = new.do_it("grant list").await.out;
+    let grants = new.run_ok("grant list").await.out;
     assert!(grants.contains("StatusViewer") && !grants.contains("default:others"), "{grants}");
 }
 
 #[tokio::test]
 async fn applying_an_export_does_not_approve_the_owner_that_an_editor_planted() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set templates/db text=x file=/db.conf secrets=app/db").await;
+    agent.run_ok("settings set templates/db text=x file=/db.conf secrets=app/db").await;
     let (export, eve) =
-        (agent.do_it("settings export").await.out, eve(&agent, "SettingsEditor").await);
+        (agent.run_ok("settings export").await.out, add_eve(&agent, "SettingsEditor").await);
     let plant = r#"{"unset": ["secrets"], "set": {"owner": "nobody"}}"#;
     assert_eq!(
-        agent.ask_with("PATCH /api/v1/settings/templates/db", &eve, plant).await.status,
+        agent.request_as("PATCH /api/v1/settings/templates/db", &eve, plant).await.status,
         200
     );
 
     let applied = agent.run_with("settings apply -f -", &export, Default::default()).await;
 
     assert!(applied.err.contains("settings approve templates/db"), "{applied:?}");
-    assert!(!agent.do_it("settings unset templates/db owner").await.err.contains("approve"));
+    assert!(!agent.run_ok("settings unset templates/db owner").await.err.contains("approve"));
 
     // A template that never had secrets can be an editor's draft.
     let draft = r#"{"set": {"text": "y", "file": "/web.conf"}}"#;
-    agent.ask_with("PATCH /api/v1/settings/templates/web", &eve, draft).await;
-    agent.do_it("settings set templates/web secrets=app/db").await;
-    assert_eq!(agent.do_it("settings approve --json").await.json(), json!([]));
+    agent.request_as("PATCH /api/v1/settings/templates/web", &eve, draft).await;
+    agent.run_ok("settings set templates/web secrets=app/db").await;
+    assert_eq!(agent.run_ok("settings approve --json").await.json(), json!([]));
 }
 
 #[tokio::test]
 async fn notification_target_reports_a_withheld_secret_before_anything_is_sent() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set notify/phone type=gotify server=http://127.0.0.1:1 token=x").await;
+    agent.run_ok("settings set notify/phone type=gotify server=http://127.0.0.1:1 token=x").await;
     write_unchecked(&agent, "notify/phone", "server", json!("http://127.0.0.1:2")).await;
-    let notices = || agent.node.notices().board().borrow().standing().count();
+    let notices = || agent.node.notices().subscribe().borrow().active().count();
     super::until("a notice is raised", || notices() == 1).await;
-    agent.do_it("settings approve notify/phone --yes").await;
+    agent.run_ok("settings approve notify/phone --yes").await;
     super::until("the notice ends", || notices() == 0).await;
 }

@@ -10,7 +10,7 @@ use super::agent::Agent;
 const NFS: &str = "settings set storage/nas1 type=nfs server=10.0.0.9 export=/srv path=/mnt/nas1";
 
 #[tokio::test]
-async fn a_write_that_does_not_fit_is_refused_the_same_everywhere() {
+async fn invalid_write_is_rejected_by_cli_and_api() {
     let agent = Agent::founder().await;
     for (words, says) in [
         ("settings set storage/nas1 type=nfs", "export is missing: an absolute path"),
@@ -18,36 +18,39 @@ async fn a_write_that_does_not_fit_is_refused_the_same_everywhere() {
         ("settings set time servers=a/b", r#"servers[0] is "a/b", but must be a host name"#),
         ("settings set time zoen=Asia/Taipei", "there is no field zoen; did you mean zone?"),
     ] {
-        let said = agent.run(words).await;
-        assert_eq!(said.exit, Exit::Usage, "{said:?}");
-        assert!(said.err.contains(says) && said.err.contains("settings schema"), "{said:?}");
+        let output = agent.run(words).await;
+        assert_eq!(output.exit, Exit::Usage, "{output:?}");
+        assert!(output.err.contains(says) && output.err.contains("settings schema"), "{output:?}");
     }
     let body = r#"{"set": {"zoen": "Asia/Taipei"}}"#;
-    let patched = agent.ask("PATCH /api/v1/settings/time", body).await;
+    let patched = agent.request("PATCH /api/v1/settings/time", body).await;
     assert!(patched.status == 400 && patched.body.contains("did you mean zone?"), "{patched:?}");
     let body = r#"{"documents": [{"path": "free", "fields": {"x": 1}}, {"path": "time", "fields": {"zone": 3}}]}"#;
     for query in ["", "?dry_run=true"] {
-        let applied = agent.ask(&format!("POST /api/v1/apply{query}"), body).await;
+        let applied = agent.request(&format!("POST /api/v1/apply{query}"), body).await;
         assert!(applied.status == 400 && applied.body.contains("time: zone is"), "{applied:?}");
     }
     assert_eq!(agent.run("settings get free").await.exit, Exit::NotFound, "all or nothing");
 
-    agent.do_it(NFS).await;
-    agent.do_it("settings set storage/nas1 content=images,iso comment=2024").await;
+    agent.run_ok(NFS).await;
+    agent.run_ok("settings set storage/nas1 content=images,iso comment=2024").await;
     let shown = agent.run("settings get storage/nas1 --json").await.json();
     assert_eq!(shown["fields"]["content"], json!(["images", "iso"]));
     assert_eq!(shown["fields"]["comment"], "2024");
-    let said = agent.run("settings set storage/nas1 path=/mnt/other").await;
-    assert!(said.err.contains("path cannot be changed from \"/mnt/nas1\""), "{said:?}");
+    let output = agent.run("settings set storage/nas1 path=/mnt/other").await;
+    assert!(output.err.contains("path cannot be changed from \"/mnt/nas1\""), "{output:?}");
 }
 
 #[tokio::test]
-async fn a_node_is_kept_by_its_id_and_shown_by_its_name() {
+async fn node_reference_is_stored_by_id_and_shown_by_name() {
     let (agent, _other) = Agent::pair().await;
-    let said = agent.run(&format!("{NFS} nodes=pve-2,pve-7")).await;
-    assert!(said.err.contains("nodes[1] names the node pve-7, which does not exist"), "{said:?}");
-    agent.do_it(&format!("{NFS} nodes=pve-2")).await;
-    agent.do_it("rename pve-2 db-1").await;
+    let output = agent.run(&format!("{NFS} nodes=pve-2,pve-7")).await;
+    assert!(
+        output.err.contains("nodes[1] names the node pve-7, which does not exist"),
+        "{output:?}"
+    );
+    agent.run_ok(&format!("{NFS} nodes=pve-2")).await;
+    agent.run_ok("rename pve-2 db-1").await;
     let shown = agent.run("settings get storage/nas1 nodes").await;
     assert_eq!(shown.out, "[\"db-1\"]\n");
     let history = agent.run("settings history storage/nas1 --json").await.json();
@@ -57,25 +60,25 @@ async fn a_node_is_kept_by_its_id_and_shown_by_its_name() {
 }
 
 #[tokio::test]
-async fn what_others_refer_to_stays_or_goes_with_them() {
+async fn referenced_document_is_removed_only_with_force() {
     let agent = Agent::founder().await;
-    let said = agent.run("settings set network/lan type=vnet zone=office").await;
-    assert!(said.err.contains("zone names network/office (of type simple or vlan"), "{said:?}");
-    agent.do_it("settings set network/office type=simple").await;
-    agent.do_it("settings set network/lan type=vnet zone=office").await;
-    agent.do_it("settings set network/lan-v4 type=subnet vnet=lan cidr=10.1.0.0/16").await;
-    let said = agent.run("settings unset network/office").await;
-    assert_eq!(said.exit, Exit::Refused);
-    assert!(said.err.contains("network/lan refers to network/office"), "{said:?}");
-    agent.do_it("settings unset network/office --force").await;
+    let output = agent.run("settings set network/lan type=vnet zone=office").await;
+    assert!(output.err.contains("zone names network/office (of type simple or vlan"), "{output:?}");
+    agent.run_ok("settings set network/office type=simple").await;
+    agent.run_ok("settings set network/lan type=vnet zone=office").await;
+    agent.run_ok("settings set network/lan-v4 type=subnet vnet=lan cidr=10.1.0.0/16").await;
+    let output = agent.run("settings unset network/office").await;
+    assert_eq!(output.exit, Exit::Refused);
+    assert!(output.err.contains("network/lan refers to network/office"), "{output:?}");
+    agent.run_ok("settings unset network/office --force").await;
     assert_eq!(agent.run("settings list network/ --json").await.json(), json!([]));
 }
 
 #[tokio::test]
-async fn a_document_that_two_sides_made_wrong_together_is_held() {
+async fn invalid_merge_keeps_the_last_valid_state_in_effect() {
     let (agent, other) = Agent::pair().await;
-    agent.do_it("settings set storage/x1 type=dir path=/x").await;
-    agent.is_contradicted_by(&other, "storage/x1", "type", json!("nfs")).await;
+    agent.run_ok("settings set storage/x1 type=dir path=/x").await;
+    agent.inject_conflict(&other, "storage/x1", "type", json!("nfs")).await;
     let shown = agent.run("settings get storage/x1 --json").await.json();
     let faults = shown["faults"].to_string();
     assert!(
@@ -83,15 +86,15 @@ async fn a_document_that_two_sides_made_wrong_together_is_held() {
         "{shown}"
     );
     assert_eq!(shown["in_force"], json!({"path": "/x", "type": "dir"}));
-    let said = agent.run("settings get storage/x1").await;
-    assert!(said.err.contains("the last valid state"), "{said:?}");
-    agent.do_it("settings settle storage/x1 type --take dir").await;
+    let output = agent.run("settings get storage/x1").await;
+    assert!(output.err.contains("the last valid state"), "{output:?}");
+    agent.run_ok("settings settle storage/x1 type --take dir").await;
     let shown = agent.run("settings get storage/x1 --json").await.json();
     assert!(shown.get("faults").is_none() && shown.get("in_force").is_none(), "{shown}");
 }
 
 #[tokio::test]
-async fn the_schema_is_told_and_the_page_has_a_field_for_each() {
+async fn schema_is_listed_and_drives_the_form() {
     let agent = Agent::founder().await;
     let sections = agent.run("settings schema").await.out;
     assert!(sections.contains("storage") && sections.contains("acme/accounts"), "{sections}");
@@ -103,7 +106,7 @@ async fn the_schema_is_told_and_the_page_has_a_field_for_each() {
     let nfs = nfs.clone().find(|one| one["properties"]["type"]["const"] == "nfs").unwrap();
     assert_eq!(nfs["required"], json!(["path", "server", "export", "type"]));
 
-    let who = agent.signed_in().await;
+    let who = agent.sign_in_as_root().await;
     let page = agent.browse("GET /settings/storage/nas1", &[&who], "").await.body;
     assert!(
         page.contains("<select") && page.contains("value=\"nfs\"") && !page.contains("/srv/data")
@@ -124,7 +127,7 @@ async fn the_schema_is_told_and_the_page_has_a_field_for_each() {
 }
 
 #[tokio::test]
-async fn files_of_any_form_are_compared_and_applied() {
+async fn toml_yaml_and_json_files_are_diffed_and_applied() {
     let agent = Agent::founder().await;
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
@@ -132,31 +135,34 @@ async fn files_of_any_form_are_compared_and_applied() {
     write("storage.yaml", "storage/x1:\n  type: dir\n  path: /x\nshop/web:\n  port: 80\n");
     write("README.md", "no document");
     let place = folder.path().display();
-    let diff = agent.do_it(&format!("settings diff -f {place}")).await;
+    let diff = agent.run_ok(&format!("settings diff -f {place}")).await;
     assert!(diff.out.contains("storage/x1\n  + path=/x\n  + type=dir\n"), "{diff:?}");
     assert_eq!(agent.run("settings list --json").await.json(), json!([]));
-    agent.do_it(&format!("settings apply -f {place}")).await;
-    agent.do_it("settings set shop/web port=81 tls=true").await;
-    let diff = agent.do_it(&format!("settings diff -f {place}/storage.yaml --prune shop")).await;
+    agent.run_ok(&format!("settings apply -f {place}")).await;
+    agent.run_ok("settings set shop/web port=81 tls=true").await;
+    let diff = agent.run_ok(&format!("settings diff -f {place}/storage.yaml --prune shop")).await;
     assert_eq!(diff.out, "shop/web\n  - port=81\n  + port=80\n");
-    let again = agent.do_it(&format!("settings apply -f {place} --json")).await.json();
+    let again = agent.run_ok(&format!("settings apply -f {place} --json")).await.json();
     assert_eq!((&again["changed"], &again["unchanged"]), (&json!(1), &json!(2)));
     let diff = {
         write("none.json", "[]");
-        agent.do_it(&format!("settings diff -f {place}/none.json --prune shop --json")).await.json()
+        agent
+            .run_ok(&format!("settings diff -f {place}/none.json --prune shop --json"))
+            .await
+            .json()
     };
     assert_eq!((&diff[0]["removed"], &diff[0]["was"]["tls"]), (&json!(true), &json!(true)));
 }
 
 #[tokio::test]
-async fn a_write_can_depend_on_what_was_seen_and_a_typed_secret_is_warned_of() {
+async fn if_match_is_checked_and_argument_secrets_warn() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set a x=0").await;
-    agent.do_it("settings unset a").await;
-    agent.do_it("settings set a x=1 --if-match nothing").await;
-    let etag = agent.do_it("settings get a --json").await.json()["etag"].clone();
+    agent.run_ok("settings set a x=0").await;
+    agent.run_ok("settings unset a").await;
+    agent.run_ok("settings set a x=1 --if-match nothing").await;
+    let etag = agent.run_ok("settings get a --json").await.json()["etag"].clone();
     let etag = etag.as_str().unwrap();
-    agent.do_it(&format!("settings set a x=2 --if-match {etag}")).await;
+    agent.run_ok(&format!("settings set a x=2 --if-match {etag}")).await;
     for words in [
         format!("settings set a x=3 --if-match {etag}"),
         format!("settings unset a --if-match {etag}"),
@@ -164,60 +170,63 @@ async fn a_write_can_depend_on_what_was_seen_and_a_typed_secret_is_warned_of() {
         assert_eq!(agent.run(&words).await.exit, Exit::Refused, "{words}");
     }
     let words = "settings set storage/w1 type=cifs server=a share=b path=/w username=u password=";
-    let said = agent.do_it(&format!("{words}hunter2")).await;
-    assert!(said.err.contains("password is a secret") && !said.err.contains("hunter2"), "{said:?}");
+    let output = agent.run_ok(&format!("{words}hunter2")).await;
+    assert!(
+        output.err.contains("password is a secret") && !output.err.contains("hunter2"),
+        "{output:?}"
+    );
 }
 
 #[tokio::test]
-async fn other_tools_get_the_hosts_and_people_hear_who_is_behind() {
+async fn inventory_and_lag_list_the_members() {
     let (agent, _other) = Agent::pair().await;
-    let inventory = agent.do_it("inventory --ansible").await.json();
+    let inventory = agent.run_ok("inventory --ansible").await.json();
     assert_eq!(inventory["peerage"]["hosts"], json!(["pve-1", "pve-2"]));
     assert_eq!(inventory["peerage_alive"]["hosts"], json!(["pve-1", "pve-2"]));
     assert_eq!(inventory["_meta"]["hostvars"]["pve-2"]["ansible_host"], "127.0.0.1");
-    assert!(agent.do_it("inventory").await.out.contains("pve-2  127.0.0.1"));
-    let lag = agent.do_it("settings lag").await;
+    assert!(agent.run_ok("inventory").await.out.contains("pve-2  127.0.0.1"));
+    let lag = agent.run_ok("settings lag").await;
     assert!(lag.out.contains("pve-1  the same"), "{lag:?}");
 }
 
 #[tokio::test]
-async fn all_settings_go_back_to_a_time_and_their_history_is_proven() {
+async fn settings_roll_back_to_a_time_and_history_verifies() {
     let agent = Agent::founder().await;
     for words in ["settings set shop/web port=80 tls=true", "settings set shop/old x=1"] {
-        agent.do_it(words).await;
+        agent.run_ok(words).await;
     }
     tokio::time::sleep(Duration::from_millis(5)).await;
     let then = agent.node.now().wall_ms;
     let then =
         humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(then)).to_string();
     tokio::time::sleep(Duration::from_millis(5)).await;
-    let before = agent.do_it("settings export").await.out;
+    let before = agent.run_ok("settings export").await.out;
     for words in [
         "settings set shop/web port=81 name=new",
         "settings unset shop/old",
         "settings set shop/new x=1",
     ] {
-        agent.do_it(words).await;
+        agent.run_ok(words).await;
     }
-    let listed = agent.do_it(&format!("settings list --at {then} --json")).await.json();
+    let listed = agent.run_ok(&format!("settings list --at {then} --json")).await.json();
     assert_eq!(listed, serde_json::from_str::<Value>(&before).unwrap());
-    let dry = agent.do_it(&format!("settings revert --all --at {then} --dry-run")).await;
+    let dry = agent.run_ok(&format!("settings revert --all --at {then} --dry-run")).await;
     assert!(dry.err.contains("3 documents would be rolled back"), "{dry:?}");
-    agent.do_it(&format!("settings revert --all --at {then}")).await;
-    assert_eq!(agent.do_it("settings export").await.out, before);
+    agent.run_ok(&format!("settings revert --all --at {then}")).await;
+    assert_eq!(agent.run_ok("settings export").await.out, before);
     let early = agent.run("settings revert --all --at 2020-01-02T03:04:05Z").await;
     assert!(early.exit == Exit::Refused && early.err.contains("began at"), "{early:?}");
-    let verified = agent.do_it("settings verify").await;
+    let verified = agent.run_ok("settings verify").await;
     assert!(verified.err.contains("all signatures are valid"), "{verified:?}");
 }
 
 #[tokio::test]
-async fn documents_of_ones_own_are_checked_by_the_schema_above_them() {
+async fn custom_documents_are_validated_by_their_schema() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set custom/printers/old colour=red").await;
+    agent.run_ok("settings set custom/printers/old colour=red").await;
     let apply = async |documents: Value| {
         let body = json!({ "documents": documents }).to_string();
-        agent.ask("POST /api/v1/apply", &body).await
+        agent.request("POST /api/v1/apply", &body).await
     };
     let no_schema = json!([{"path": "custom/printers", "fields": {"json_schema": {"type": "x"}}}]);
     let refused = apply(no_schema).await;
@@ -238,27 +247,27 @@ async fn documents_of_ones_own_are_checked_by_the_schema_above_them() {
     assert!(refused.body.contains("must be an IPv4 address"), "{refused:?}");
     assert_eq!(apply(both("192.0.2.7")).await.status, 200);
 
-    let said = agent.run("settings set custom/printers/new colour=red").await;
-    assert!(said.err.contains("address is missing"), "{said:?}");
+    let output = agent.run("settings set custom/printers/new colour=red").await;
+    assert!(output.err.contains("address is missing"), "{output:?}");
     // An existing invalid document stays, reports its violations, and can be fixed step by step.
     let old = agent.run("settings get custom/printers/old --json").await.json();
     assert!(old["faults"][0].as_str().unwrap_or_default().contains("address is missing"), "{old}");
-    agent.do_it("settings set custom/printers/old colour=blue").await;
-    agent.do_it("settings unset custom/printers json_schema").await;
-    agent.do_it("settings set custom/printers/new colour=red").await;
+    agent.run_ok("settings set custom/printers/old colour=blue").await;
+    agent.run_ok("settings unset custom/printers json_schema").await;
+    agent.run_ok("settings set custom/printers/new colour=red").await;
 }
 
 #[tokio::test]
-async fn a_section_a_type_and_a_field_of_a_newer_version_pass_through_and_are_shown_so() {
+async fn fields_of_a_newer_version_are_preserved() {
     let (agent, other) = Agent::pair().await;
     let newer = [("beams/b1", "colour"), ("storage/x1", "type"), ("time", "smear")];
     for (path, field) in newer {
-        agent.is_contradicted_by(&other, path, field, json!("novel")).await;
-        agent.do_it(&format!("settings set {path} comment=older")).await;
+        agent.inject_conflict(&other, path, field, json!("novel")).await;
+        agent.run_ok(&format!("settings set {path} comment=older")).await;
     }
     let third = agent.with_member("pve-3").await;
     for (path, field) in newer {
-        let shown = third.do_it(&format!("settings get {path} --json")).await.json();
+        let shown = third.run_ok(&format!("settings get {path} --json")).await.json();
         assert_eq!(shown["fields"], json!({field: "novel", "comment": "older"}));
         // An unknown section is indistinguishable from a free-form document.
         assert_eq!(

@@ -5,19 +5,19 @@ use peerage_proto::api::settings::{ListConflicts, SetFields};
 use serde_json::{Value, json};
 
 use super::agent::Agent;
-use super::{DEADLINE, Said, run_on};
+use super::{CliOutput, DEADLINE, run_on};
 use crate::cli::Terminal;
 
 #[tokio::test]
-async fn settings_are_set_read_and_taken_away() {
+async fn settings_are_set_read_and_unset() {
     let agent = Agent::start().await;
-    let said = agent.run("settings set storages/nas1 server=10.0.0.5").await;
-    assert_eq!(said.exit, Exit::Refused, "a standalone node has no settings");
-    assert!(said.err.contains("peerage create NAME"), "{said:?}");
-    agent.do_it("create lab").await;
+    let output = agent.run("settings set storages/nas1 server=10.0.0.5").await;
+    assert_eq!(output.exit, Exit::Refused, "a standalone node has no settings");
+    assert!(output.err.contains("peerage create NAME"), "{output:?}");
+    agent.run_ok("create lab").await;
 
-    let said = agent.run("settings set storages/nas1 server=10.0.0.5 size=8 tags=[\"a\"]").await;
-    assert_eq!((said.exit, said.out.as_str()), (Exit::Done, ""));
+    let output = agent.run("settings set storages/nas1 server=10.0.0.5 size=8 tags=[\"a\"]").await;
+    assert_eq!((output.exit, output.out.as_str()), (Exit::Done, ""));
     assert_eq!(agent.run("settings get storages/nas1 server").await.out, "10.0.0.5\n");
     assert_eq!(agent.run("settings get storages/nas1 server --json").await.out, "\"10.0.0.5\"\n");
     assert_eq!(agent.run("settings get storages/nas1 tags").await.out, "[\"a\"]\n");
@@ -31,7 +31,7 @@ async fn settings_are_set_read_and_taken_away() {
 
     assert_eq!(agent.run("settings get storages/nas1 color").await.exit, Exit::NotFound);
     assert_eq!(agent.run("settings get storages/nas2").await.exit, Exit::NotFound);
-    agent.do_it("settings unset storages/nas1 tags").await;
+    agent.run_ok("settings unset storages/nas1 tags").await;
     assert_eq!(agent.run("settings get storages/nas1 tags").await.exit, Exit::NotFound);
     assert_eq!(agent.run("settings unset storages/nas1").await.exit, Exit::Done);
     assert_eq!(agent.run("settings get storages/nas1").await.exit, Exit::NotFound);
@@ -40,21 +40,21 @@ async fn settings_are_set_read_and_taken_away() {
     let removed: Vec<&Value> = history.as_array().unwrap().iter().map(|e| &e["removed"]).collect();
     assert_eq!(removed, [true, false, false]);
     assert_eq!(history[2]["stamp"], stamp);
-    agent.do_it(&format!("settings revert storages/nas1 {stamp}")).await;
+    agent.run_ok(&format!("settings revert storages/nas1 {stamp}")).await;
     assert_eq!(agent.run("settings get storages/nas1 size").await.out, "8\n");
 }
 
 #[tokio::test]
-async fn a_wait_that_is_not_reached_ends_with_6_and_names_who_is_missing() {
+async fn wait_timeout_exits_with_6_and_names_missing_nodes() {
     let (agent, other) = Agent::pair().await;
     other.stop().await;
-    let said = agent.run("settings set a x=1 --wait all --timeout 50ms").await;
-    assert_eq!(said.exit, Exit::NotReached);
-    assert!(said.err.contains("not yet on pve-2"), "{said:?}");
-    let said = agent.run("settings set a x=2 --wait majority --timeout 50ms --json").await;
-    assert_eq!(said.exit, Exit::NotReached);
-    assert_eq!(said.json()["wait"]["missing"], json!(["pve-2"]));
-    let error: Value = serde_json::from_str(&said.err).unwrap();
+    let output = agent.run("settings set a x=1 --wait all --timeout 50ms").await;
+    assert_eq!(output.exit, Exit::NotReached);
+    assert!(output.err.contains("not yet on pve-2"), "{output:?}");
+    let output = agent.run("settings set a x=2 --wait majority --timeout 50ms --json").await;
+    assert_eq!(output.exit, Exit::NotReached);
+    assert_eq!(output.json()["wait"]["missing"], json!(["pve-2"]));
+    let error: Value = serde_json::from_str(&output.err).unwrap();
     assert_eq!(error["code"], "not_reached");
     assert_eq!(agent.run("settings get a x").await.out, "2\n", "it is done here all the same");
 }
@@ -62,39 +62,40 @@ async fn a_wait_that_is_not_reached_ends_with_6_and_names_who_is_missing() {
 /// A write that changes nothing must still be confirmed by the other nodes, or a repeated command
 /// with `--wait` would time out.
 #[tokio::test]
-async fn what_stands_there_already_is_confirmed_by_the_others_too() {
+async fn unchanged_write_satisfies_wait_all() {
     let (agent, _other) = Agent::pair().await;
     let file = r#"[{"path": "a", "fields": {"x": 1}}, {"path": "b", "fields": {}}]"#;
     for _ in 0..2 {
-        let said = agent.run("settings set a x=1 --wait all").await;
-        assert_eq!(said.exit, Exit::Done, "{said:?}");
+        let output = agent.run("settings set a x=1 --wait all").await;
+        assert_eq!(output.exit, Exit::Done, "{output:?}");
         let apply = "settings apply -f - --wait all";
-        let said = agent.run_with(apply, file, Terminal::default()).await;
-        assert_eq!(said.exit, Exit::Done, "{said:?}");
+        let output = agent.run_with(apply, file, Terminal::default()).await;
+        assert_eq!(output.exit, Exit::Done, "{output:?}");
     }
-    let said = agent.run_with("settings apply -f - --wait all", "[]", Terminal::default()).await;
-    assert_eq!(said.exit, Exit::Done, "{said:?}");
+    let output = agent.run_with("settings apply -f - --wait all", "[]", Terminal::default()).await;
+    assert_eq!(output.exit, Exit::Done, "{output:?}");
 }
 
 #[tokio::test]
-async fn what_was_exported_can_be_applied_and_writes_only_what_differs() {
+async fn export_can_be_applied_and_writes_only_differences() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set storages/nas1 server=10.0.0.5 size=8").await;
-    agent.do_it("settings set dns domain=example.org").await;
+    agent.run_ok("settings set storages/nas1 server=10.0.0.5 size=8").await;
+    agent.run_ok("settings set dns domain=example.org").await;
     let exported = agent.run("settings export").await.out;
 
-    let said = agent.run_with("settings apply -f - --json", &exported, Terminal::default()).await;
-    assert_eq!(said.exit, Exit::Done, "{said:?}");
-    let counts = |said: &Said| ["changed", "unchanged", "removed"].map(|c| said.json()[c].clone());
-    assert_eq!(counts(&said), [0, 2, 0]);
-    assert_eq!(said.json()["paths"], json!([]));
+    let output = agent.run_with("settings apply -f - --json", &exported, Terminal::default()).await;
+    assert_eq!(output.exit, Exit::Done, "{output:?}");
+    let counts =
+        |output: &CliOutput| ["changed", "unchanged", "removed"].map(|c| output.json()[c].clone());
+    assert_eq!(counts(&output), [0, 2, 0]);
+    assert_eq!(output.json()["paths"], json!([]));
 
-    agent.do_it("settings set storages/nas1 size=9").await;
-    agent.do_it("settings unset dns").await;
+    agent.run_ok("settings set storages/nas1 size=9").await;
+    agent.run_ok("settings unset dns").await;
     let dry = "settings apply -f - --dry-run --json";
-    let said = agent.run_with(dry, &exported, Terminal::default()).await;
+    let output = agent.run_with(dry, &exported, Terminal::default()).await;
     assert_eq!(
-        (counts(&said), &said.json()["dry_run"]),
+        (counts(&output), &output.json()["dry_run"]),
         ([2, 0, 0].map(Value::from), &json!(true))
     );
     assert_eq!(
@@ -102,22 +103,22 @@ async fn what_was_exported_can_be_applied_and_writes_only_what_differs() {
         "9\n",
         "nothing was written"
     );
-    let said = agent.run_with("settings apply -f -", &exported, Terminal::default()).await;
-    let told = "dns: changed\nstorages/nas1: changed\n2 documents changed, 0 unchanged\n";
-    assert_eq!(said.err, told);
+    let output = agent.run_with("settings apply -f -", &exported, Terminal::default()).await;
+    let expected = "dns: changed\nstorages/nas1: changed\n2 documents changed, 0 unchanged\n";
+    assert_eq!(output.err, expected);
     assert_eq!(agent.run("settings export").await.out, exported);
 
-    let said = agent.run_with("settings apply -f -", "3", Terminal::default()).await;
-    assert_eq!(said.exit, Exit::Usage);
-    assert!(said.err.contains("settings export"), "{said:?}");
+    let output = agent.run_with("settings apply -f -", "3", Terminal::default()).await;
+    assert_eq!(output.exit, Exit::Usage);
+    assert!(output.err.contains("settings export"), "{output:?}");
     assert_eq!(agent.run("settings apply -f /no/such/file").await.exit, Exit::Usage);
 }
 
 /// Guards against a partial write of the documents that precede the invalid one.
 #[tokio::test]
-async fn of_a_file_with_one_wrong_document_nothing_is_written() {
+async fn apply_with_one_invalid_document_writes_nothing() {
     let agent = Agent::founder().await;
-    agent.do_it("settings set a x=1").await;
+    agent.run_ok("settings set a x=1").await;
     let deep = format!("{}1{}", "[".repeat(200), "]".repeat(200));
     for (wrong, names) in [
         (r#"{"path": "b//c", "fields": {}}"#.to_owned(), "b//c"),
@@ -132,41 +133,41 @@ async fn of_a_file_with_one_wrong_document_nothing_is_written() {
         for option in ["", " --dry-run"] {
             let file = format!(r#"[{{"path": "a", "fields": {{"x": 2}}}}, {wrong}]"#);
             let apply = format!("settings apply -f -{option}");
-            let said = agent.run_with(&apply, &file, Terminal::default()).await;
-            assert_ne!(said.exit, Exit::Done, "{said:?}");
-            assert!(said.err.contains(names), "{said:?}");
+            let output = agent.run_with(&apply, &file, Terminal::default()).await;
+            assert_ne!(output.exit, Exit::Done, "{output:?}");
+            assert!(output.err.contains(names), "{output:?}");
             assert_eq!(agent.run("settings get a x").await.out, "1\n", "{names}");
         }
     }
 }
 
 #[tokio::test]
-async fn what_a_file_does_not_name_is_taken_away_below_a_prefix_where_one_is_given() {
+async fn prune_removes_unlisted_documents_below_the_prefix() {
     let agent = Agent::founder().await;
     for path in ["keep/a", "web/a", "web/b", "web/c", "webmail"] {
-        agent.do_it(&format!("settings set {path} x=1")).await;
+        agent.run_ok(&format!("settings set {path} x=1")).await;
     }
     let file = r#"[{"path": "web/a", "fields": {"x": 1}}, {"path": "web/d", "fields": {"x": 1}}]"#;
     let apply = "settings apply -f - --prune web --json";
-    let said = agent.run_with(apply, file, Terminal::default()).await.json();
+    let output = agent.run_with(apply, file, Terminal::default()).await.json();
     assert_eq!(
-        (&said["changed"], &said["unchanged"], &said["removed"]),
+        (&output["changed"], &output["unchanged"], &output["removed"]),
         (&json!(1), &json!(1), &json!(2))
     );
-    assert_eq!(said["paths"], json!(["web/d", "web/b", "web/c"]));
+    assert_eq!(output["paths"], json!(["web/d", "web/b", "web/c"]));
     let left = agent.run("settings list --json").await.json();
     let paths: Vec<_> = left.as_array().unwrap().iter().map(|d| d["path"].clone()).collect();
     assert_eq!(paths, ["keep/a", "web/a", "web/d", "webmail"]);
     for wrong in ["@member", ""] {
         let words = ["settings", "apply", "-f", "-", "--prune", wrong];
-        let said = run_on(&agent.socket, &words, file, Terminal::default()).await;
-        assert_ne!(said.exit, Exit::Done, "{said:?}");
+        let output = run_on(&agent.socket, &words, file, Terminal::default()).await;
+        assert_ne!(output.exit, Exit::Done, "{output:?}");
     }
     assert_eq!(agent.run("settings list --json").await.json().as_array().unwrap().len(), 4);
 }
 
 #[tokio::test]
-async fn what_a_caller_may_not_remove_is_not_pruned_either() {
+async fn prune_requires_permission_on_each_document() {
     let agent = Agent::founder().await;
     for words in [
         "settings set storages/a x=1",
@@ -175,35 +176,35 @@ async fn what_a_caller_may_not_remove_is_not_pruned_either() {
         "grant add --to user:ada --role SettingsEditor --path /settings/storages",
         "grant add --to user:ada --role SettingsEditor --path /settings/storages/b --forbid",
     ] {
-        agent.do_it(words).await;
+        agent.run_ok(words).await;
     }
     let bearer = agent.bearer("t", "ada", "SettingsEditor@/settings").await;
     for line in ["POST /api/v1/apply?prune=storages", "POST /api/v1/apply?prune=storages&dry_run"] {
-        let refused = agent.ask_with(line, &bearer, r#"{"documents": []}"#).await;
+        let refused = agent.request_as(line, &bearer, r#"{"documents": []}"#).await;
         assert!(refused.status == 403 && !refused.body.contains("storages/b"), "{refused:?}");
     }
-    assert_eq!(agent.do_it("settings list --json").await.json().as_array().unwrap().len(), 2);
+    assert_eq!(agent.run_ok("settings list --json").await.json().as_array().unwrap().len(), 2);
 }
 
 #[tokio::test]
-async fn what_is_too_large_for_one_write_can_be_written_in_parts() {
+async fn oversized_apply_can_be_written_in_parts() {
     let agent = Agent::founder().await;
     let document =
         |n| json!({"path": format!("logs/{n}"), "fields": {"text": "x".repeat(900_000)}});
     let file = json!((0..20).map(document).collect::<Vec<_>>()).to_string();
-    let said = agent.run_with("settings apply -f -", &file, Terminal::default()).await;
-    assert_eq!(said.exit, Exit::Refused, "{}", said.err);
-    assert!(said.err.contains("--parts"), "{}", said.err);
-    let said =
+    let output = agent.run_with("settings apply -f -", &file, Terminal::default()).await;
+    assert_eq!(output.exit, Exit::Refused, "{}", output.err);
+    assert!(output.err.contains("--parts"), "{}", output.err);
+    let output =
         agent.run_with("settings apply -f - --parts 7 --json", &file, Terminal::default()).await;
     assert_eq!(
-        (said.json()["changed"].clone(), said.json()["paths"].as_array().unwrap().len()),
+        (output.json()["changed"].clone(), output.json()["paths"].as_array().unwrap().len()),
         (json!(20), 20)
     );
 }
 
 #[tokio::test]
-async fn conflicts_show_both_edits_and_the_whole_change_that_lost() {
+async fn conflicts_show_both_edits_and_the_losing_change() {
     let (first, second) = Agent::pair().await;
     let set = |value: u32| SetFields {
         path: "storages/nas1".into(),
@@ -214,8 +215,8 @@ async fn conflicts_show_both_edits_and_the_whole_change_that_lost() {
     // again.
     let contested = async {
         for value in (0..).step_by(2) {
-            tokio::join!(first.ask_inside(set(value)), second.ask_inside(set(value + 1)));
-            let settled = || async { first.ask_inside(ListConflicts {}).await.all().is_empty() };
+            tokio::join!(first.call_as_root(set(value)), second.call_as_root(set(value + 1)));
+            let settled = || async { first.call_as_root(ListConflicts {}).await.all().is_empty() };
             for _ in 0..100 {
                 if !settled().await {
                     return;
@@ -225,12 +226,12 @@ async fn conflicts_show_both_edits_and_the_whole_change_that_lost() {
         }
     };
     tokio::time::timeout(DEADLINE, contested).await.expect("a conflict in time");
-    let said = first.run("settings conflicts").await;
+    let output = first.run("settings conflicts").await;
     let shown =
-        said.out.split_once("storages/nas1 size\n").map(|(_, rest)| rest).unwrap_or_default();
-    assert!(shown.starts_with("  shows  "), "{said:?}");
-    assert!(shown.contains("\n  lost   ") && shown.contains("with: set by="), "{said:?}");
-    assert!(said.err.contains("to resolve one"), "{said:?}");
+        output.out.split_once("storages/nas1 size\n").map(|(_, rest)| rest).unwrap_or_default();
+    assert!(shown.starts_with("  shows  "), "{output:?}");
+    assert!(shown.contains("\n  lost   ") && shown.contains("with: set by="), "{output:?}");
+    assert!(output.err.contains("to resolve one"), "{output:?}");
     let json = first.run("settings conflicts --json").await.json();
     let lost =
         &json.as_array().unwrap().iter().find(|c| c["field"] == "size").unwrap()["losers"][0];
@@ -239,7 +240,7 @@ async fn conflicts_show_both_edits_and_the_whole_change_that_lost() {
 }
 
 #[tokio::test]
-async fn a_conflict_is_settled_by_the_edit_of_this_node_or_of_another_or_by_a_third_value() {
+async fn conflict_is_resolved_by_side_stamp_or_value() {
     let (first, second) = Agent::pair().await;
     for (take, holds) in [
         ("--take mine", json!(1)),
@@ -247,27 +248,27 @@ async fn a_conflict_is_settled_by_the_edit_of_this_node_or_of_another_or_by_a_th
         ("--take 3", json!(3)),
         ("--take text", json!("text")),
     ] {
-        first.do_it("settings set storages/nas1 size=1").await;
-        first.is_contradicted_by(&second, "storages/nas1", "size", json!(2)).await;
+        first.run_ok("settings set storages/nas1 size=1").await;
+        first.inject_conflict(&second, "storages/nas1", "size", json!(2)).await;
         let conflicts = first.run("settings conflicts --json").await.json();
         assert_eq!(conflicts.as_array().unwrap().len(), 1, "{conflicts}");
-        first.do_it(&format!("settings settle storages/nas1 size {take}")).await;
+        first.run_ok(&format!("settings settle storages/nas1 size {take}")).await;
         assert_eq!(
             first.run("settings get storages/nas1 size --json").await.json(),
             holds,
             "{take}"
         );
         assert_eq!(first.run("settings conflicts --json").await.json(), json!([]), "{take}");
-        first.do_it("settings unset storages/nas1").await;
+        first.run_ok("settings unset storages/nas1").await;
     }
-    let said = first.run("settings settle storages/nas1 size --take mine").await;
-    assert_eq!(said.exit, Exit::NotFound, "{said:?}");
+    let output = first.run("settings settle storages/nas1 size --take mine").await;
+    assert_eq!(output.exit, Exit::NotFound, "{output:?}");
 
-    first.do_it("settings set storages/nas1 size=1").await;
-    first.is_contradicted_by(&second, "storages/nas1", "size", json!(2)).await;
+    first.run_ok("settings set storages/nas1 size=1").await;
+    first.inject_conflict(&second, "storages/nas1", "size", json!(2)).await;
     let conflict = first.run("settings conflicts --json").await.json()[0].clone();
     let stamp = conflict["losers"][0]["stamp"].as_str().unwrap();
-    first.do_it(&format!("settings settle storages/nas1 size --stamp {stamp}")).await;
+    first.run_ok(&format!("settings settle storages/nas1 size --stamp {stamp}")).await;
     let holds = first.run("settings get storages/nas1 size --json").await.json();
     assert_eq!(holds, conflict["losers"][0]["value"]);
 }
@@ -276,7 +277,7 @@ async fn a_conflict_is_settled_by_the_edit_of_this_node_or_of_another_or_by_a_th
 async fn a_document_is_read_as_it_was_after_an_earlier_change() {
     let agent = Agent::founder().await;
     for words in ["set a x=1 y=1", "set a x=2", "unset a y"] {
-        agent.do_it(&format!("settings {words}")).await;
+        agent.run_ok(&format!("settings {words}")).await;
     }
     let history = agent.run("settings history a --json").await.json();
     let stamps: Vec<&str> =

@@ -10,7 +10,7 @@ use super::agent::Agent;
 /// Timeout for waiting on a state.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-async fn reads(agent: &Agent, path: &str, field: &str, value: &str) {
+async fn wait_for_value(agent: &Agent, path: &str, field: &str, value: &str) {
     let looks = async {
         while agent.run(&format!("settings get {path} {field}")).await.out.trim_end() != value {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -21,60 +21,61 @@ async fn reads(agent: &Agent, path: &str, field: &str, value: &str) {
 }
 
 #[tokio::test]
-async fn a_trial_ends_by_itself_also_where_its_writer_is_gone() {
+async fn trial_is_reverted_even_without_its_writer() {
     let (first, second) = Agent::pair().await;
-    first.do_it("settings set app/web port=80 name=shop --wait all").await;
-    let said = first.do_it("settings try app/web port=81 --unset name --for 3s --wait all").await;
-    assert!(said.err.contains("settings confirm app/web"), "{said:?}");
-    let tried = second.do_it("settings get app/web --json").await.json();
+    first.run_ok("settings set app/web port=80 name=shop --wait all").await;
+    let output =
+        first.run_ok("settings try app/web port=81 --unset name --for 3s --wait all").await;
+    assert!(output.err.contains("settings confirm app/web"), "{output:?}");
+    let tried = second.run_ok("settings get app/web --json").await.json();
     assert_eq!(tried["fields"], json!({"port": 81}));
     assert_eq!(tried["tried"][0]["before"], json!({"name": "shop", "port": 80}));
     assert_eq!(tried["tried"][0]["fields"], json!(["name", "port"]));
     first.stop().await;
-    reads(&second, "app/web", "port", "80").await;
-    let after = second.do_it("settings get app/web --json").await.json();
+    wait_for_value(&second, "app/web", "port", "80").await;
+    let after = second.run_ok("settings get app/web --json").await.json();
     assert_eq!((&after["fields"], after.get("tried")), (&tried["tried"][0]["before"], None));
     assert_ne!(after["etag"], tried["etag"]);
-    let events = second.do_it("events").await.out;
+    let events = second.run_ok("events").await.out;
     assert!(events.contains("as before again: nobody confirmed the trial"), "{events}");
-    let history = second.do_it("settings history app/web").await.out;
+    let history = second.run_ok("settings history app/web").await.out;
     assert!(history.contains("(tried until "), "{history}");
 }
 
 #[tokio::test]
-async fn a_trial_that_is_confirmed_stays() {
+async fn confirmed_trial_is_kept() {
     let agent = Agent::founder().await;
-    agent.do_it("settings try app/web port=81 --for 2s").await;
-    agent.do_it("settings try app/db port=5432 --for 2s").await;
-    agent.do_it("settings confirm app/web").await;
+    agent.run_ok("settings try app/web port=81 --for 2s").await;
+    agent.run_ok("settings try app/db port=5432 --for 2s").await;
+    agent.run_ok("settings confirm app/web").await;
     let looks = async {
         while agent.run("settings get app/db").await.exit != Exit::NotFound {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::time::timeout(DEADLINE, looks).await.expect("the trial ends");
-    assert_eq!(agent.do_it("settings get app/web port").await.out, "81\n");
+    assert_eq!(agent.run_ok("settings get app/web port").await.out, "81\n");
     for (words, exit) in [
         ("settings confirm app/web", Exit::NotFound),
         ("settings try app/web port=82 --for 2d", Exit::Usage),
         ("settings try app/web port=82 --for 0s", Exit::Usage),
     ] {
-        let said = agent.run(words).await;
-        assert_eq!(said.exit, exit, "{words}: {said:?}");
+        let output = agent.run(words).await;
+        assert_eq!(output.exit, exit, "{words}: {output:?}");
     }
 }
 
 #[tokio::test]
-async fn who_is_behind_is_told_with_since_when_and_by_how_much() {
+async fn lag_shows_since_when_and_how_far_behind() {
     let (first, second) = Agent::pair().await;
-    first.do_it("settings set a x=0 --wait all").await;
+    first.run_ok("settings set a x=0 --wait all").await;
     second.stop().await;
     for n in 1..=3 {
-        first.do_it(&format!("settings set a x={n}")).await;
+        first.run_ok(&format!("settings set a x={n}")).await;
     }
     let looks = async {
         loop {
-            let lag = first.do_it("settings lag --json").await.json();
+            let lag = first.run_ok("settings lag --json").await.json();
             let late = &lag[1];
             // The member may not have reported its final state before it stopped.
             if late["since"].is_string() && late["behind"].as_u64() >= Some(3) {
@@ -85,5 +86,5 @@ async fn who_is_behind_is_told_with_since_when_and_by_how_much() {
     };
     let came = tokio::time::timeout(DEADLINE, looks).await;
     assert!(came.is_ok(), "{:?}", first.run("settings lag").await);
-    assert!(first.do_it("settings lag").await.out.contains(" changes "));
+    assert!(first.run_ok("settings lag").await.out.contains(" changes "));
 }

@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::files::sync_folder_of;
-use super::{Disk, Image, StoreError, Write, journal};
+use super::files::sync_parent_dir;
+use super::{Disk, RecoveredState, StoreError, Write, journal};
 
 /// Maximum number of backups kept. The oldest is removed first.
 pub const BACKUPS_MAX: usize = 5;
@@ -38,14 +38,14 @@ pub(super) fn archive(
 /// Writes the copy, durably, into [`PARTIAL`], which `by_age` does not count as a backup.
 fn write_partial(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreError> {
     let partial = backups.join(PARTIAL);
-    make_folder(backups)?;
+    ensure_backup_dir(backups)?;
     let attempt = || -> io::Result<()> {
         match fs::remove_dir_all(&partial) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         DirBuilder::new().recursive(true).mode(0o700).create(&partial)?;
-        sync_folder_of(backups)
+        sync_parent_dir(backups)
     };
     attempt().map_err(|e| StoreError::io("create", &partial, &e))?;
     disk.copy_to(&partial.join("journal"))?;
@@ -53,14 +53,14 @@ fn write_partial(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreE
 }
 
 /// Creates the backup directory if it is missing. A symbolic link in its place is an error.
-pub(super) fn make_folder(backups: &Path) -> Result<(), StoreError> {
+pub(super) fn ensure_backup_dir(backups: &Path) -> Result<(), StoreError> {
     let attempt = || -> io::Result<()> {
         match fs::symlink_metadata(backups) {
             Ok(found) if found.is_dir() => Ok(()),
             Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a directory")),
             Err(_) => {
                 DirBuilder::new().recursive(true).mode(0o700).create(backups)?;
-                sync_folder_of(backups)
+                sync_parent_dir(backups)
             }
         }
     };
@@ -69,30 +69,34 @@ pub(super) fn make_folder(backups: &Path) -> Result<(), StoreError> {
 
 /// Renames the finished copy to its final name, which makes it a backup.
 fn publish(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
-    let backup = free_name(backups, name);
+    let backup = unused_path(backups, name);
     fs::rename(partial, &backup)
-        .and_then(|()| sync_folder_of(&backup))
+        .and_then(|()| sync_parent_dir(&backup))
         .map_err(|e| StoreError::io("create", &backup, &e))?;
     Ok(backup)
 }
 
 /// Moves files from the data directory into a backup, regardless of their contents. A crash may
 /// leave some unmoved; the next call moves those into another backup.
-pub(super) fn set_aside(folder: &Path, name: &str, files: &[&str]) -> Result<PathBuf, StoreError> {
+pub(super) fn move_to_backup(
+    folder: &Path,
+    name: &str,
+    files: &[&str],
+) -> Result<PathBuf, StoreError> {
     let backups = folder.join(BACKUPS);
-    make_folder(&backups)?;
-    let backup = free_name(&backups, name);
+    ensure_backup_dir(&backups)?;
+    let backup = unused_path(&backups, name);
     let attempt = || -> io::Result<()> {
         DirBuilder::new().mode(0o700).create(&backup)?;
-        sync_folder_of(&backup)?;
+        sync_parent_dir(&backup)?;
         for file in files {
             match fs::rename(folder.join(file), backup.join(file)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
-        sync_folder_of(&backup.join(PARTIAL))?;
-        sync_folder_of(&backups)
+        sync_parent_dir(&backup.join(PARTIAL))?;
+        sync_parent_dir(&backups)
     };
     attempt().map_err(|e| StoreError::io("move into", &backup, &e))?;
     if let Err(error) = prune(&backups) {
@@ -111,7 +115,7 @@ pub(super) fn adopt(folder: &Path, backups: &Path, name: &str) -> Result<PathBuf
 }
 
 /// Returns an unused path for a backup.
-fn free_name(backups: &Path, name: &str) -> PathBuf {
+fn unused_path(backups: &Path, name: &str) -> PathBuf {
     // Prevent path traversal: the name derives from the cluster name, which any member can set.
     let name: String =
         name.chars().map(|c| if c.is_alphanumeric() || c == '-' { c } else { '_' }).collect();
@@ -123,7 +127,7 @@ fn free_name(backups: &Path, name: &str) -> PathBuf {
 }
 
 /// Returns the contents of all readable backups, newest first.
-pub(super) fn images(backups: &Path) -> impl Iterator<Item = Image> + use<> {
+pub(super) fn load_backups(backups: &Path) -> impl Iterator<Item = RecoveredState> + use<> {
     let kept = by_age(backups).unwrap_or_default();
     kept.into_iter().rev().filter_map(|path| journal::read(&path.join(journal::NAME)).ok())
 }
@@ -164,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_at_any_step_leaves_the_old_state_or_the_new_and_a_whole_backup_or_none() {
+    fn archiving_is_crash_safe_at_every_step() {
         for steps in 0..=3 {
             let dir = tempfile::tempdir().unwrap();
             let backups = dir.path().join("backup");
@@ -198,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_backups_stay() {
+    fn only_the_newest_backups_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let backups = dir.path().join("backup");
         let mut disk = journal(dir.path());
@@ -216,7 +220,7 @@ mod tests {
     }
 
     /// Loads a backup, which is an ordinary journal.
-    fn read_backup(backup: &Path) -> super::super::Image {
+    fn read_backup(backup: &Path) -> super::super::RecoveredState {
         let copy = tempfile::tempdir().unwrap();
         fs::copy(backup.join("journal"), copy.path().join("journal")).unwrap();
         journal(copy.path()).load().unwrap()

@@ -18,21 +18,21 @@ use super::archive::{self, BACKUPS};
 use super::header::{HEADER_LEN, Header};
 use super::key::{self, KeyFile};
 use super::record::Value;
-use super::scan::{Located, scan};
-use super::{Disk, Image, StoreError, files, journal};
+use super::scan::{ValueLocation, scan};
+use super::{Disk, RecoveredState, StoreError, files, journal};
 
 /// The metadata key of the node's private key in a backup.
 const IDENTITY: &str = "identity";
 
 /// The metadata key of a backup's creation time.
-const MADE: &str = "made";
+const CREATED_AT: &str = "made";
 
 /// Names of the temporary directories for a raw copy, a filtered copy, an upload and an identity
 /// restore. The next start removes any that a crash left behind.
 const COPY: &str = ".copy";
-const SIFTED: &str = ".sifted";
+const FILTERED: &str = ".sifted";
 const RECEIVED: &str = ".received";
-const RETURNING: &str = ".returning";
+const RESTORING: &str = ".returning";
 
 /// Maximum size of an uploaded backup, in bytes: several times the capacity of a cluster.
 const RECEIVED_BYTES_MAX: u64 = 1 << 30;
@@ -41,7 +41,7 @@ const RECEIVED_BYTES_MAX: u64 = 1 << 30;
 #[derive(Debug)]
 pub struct Backup {
     /// The changes and metadata.
-    pub image: Image,
+    pub image: RecoveredState,
     /// The node that created the backup; `None` if that cannot be read.
     pub node: Option<NodeId>,
     /// The key of that node, if the backup holds it.
@@ -57,7 +57,7 @@ pub struct Backup {
 
 /// An error from reading a backup.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreadable {
+pub enum BackupReadError {
     /// The path does not exist, or the directory contains no journal.
     #[error("there is no backup at {}", .0.display())]
     Missing(PathBuf),
@@ -87,48 +87,50 @@ impl Backup {
     /// or was reset. Damage is not an error, and is reported in [`damage`](Self::damage).
     ///
     /// # Errors
-    /// [`Unreadable`].
-    pub fn read(path: &Path) -> Result<Self, Unreadable> {
+    /// [`BackupReadError`].
+    pub fn read(path: &Path) -> Result<Self, BackupReadError> {
         let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => Unreadable::Missing(path.to_owned()),
-            _ => Unreadable::Failed { path: path.to_owned(), error },
+            io::ErrorKind::NotFound => BackupReadError::Missing(path.to_owned()),
+            _ => BackupReadError::Failed { path: path.to_owned(), error },
         };
         if fs::metadata(path).map_err(failed)?.is_dir() {
-            let mut backup =
-                Self::read_file(open(&path.join(journal::NAME)).map_err(failed)?, path)?;
-            if let (None, Ok(KeyFile::Whole(key))) =
+            let mut backup = Self::read_file(
+                open_nonblocking(&path.join(journal::NAME)).map_err(failed)?,
+                path,
+            )?;
+            if let (None, Ok(KeyFile::Intact(key))) =
                 (&backup.key, KeyFile::read(&path.join(key::NAME)))
             {
                 backup.key = Some(*key).filter(|key| Some(key.node_id()) == backup.node);
             }
             return Ok(backup);
         }
-        Self::read_file(open(path).map_err(failed)?, path)
+        Self::read_file(open_nonblocking(path).map_err(failed)?, path)
     }
 
     /// Reads an open backup file. `path` is used in error messages.
     ///
     /// # Errors
     /// As for [`read`](Self::read).
-    pub fn read_file(file: File, path: &Path) -> Result<Self, Unreadable> {
-        let failed = |error| Unreadable::Failed { path: path.to_owned(), error };
+    pub fn read_file(file: File, path: &Path) -> Result<Self, BackupReadError> {
+        let failed = |error| BackupReadError::Failed { path: path.to_owned(), error };
         let metadata = file.metadata().map_err(failed)?;
         let mut begin = [0; HEADER_LEN];
         if !metadata.is_file() || file.read_exact_at(&mut begin, 0).is_err() {
-            return Err(Unreadable::Foreign(path.to_owned()));
+            return Err(BackupReadError::Foreign(path.to_owned()));
         }
-        if !Header::is_of_journal(&begin) {
-            return Err(Unreadable::Foreign(path.to_owned()));
+        if !Header::has_magic(&begin) {
+            return Err(BackupReadError::Foreign(path.to_owned()));
         }
         let header = Header::parse(&begin);
         if let Header::Format(found) = header {
-            return Err(Unreadable::Format { path: path.to_owned(), found });
+            return Err(BackupReadError::Format { path: path.to_owned(), found });
         }
         let bytes = metadata.len();
         let replay = scan(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
         let (is_closed, owner) =
             (replay.contents.marked && replay.end == bytes, replay.contents.owner);
-        let mut image = journal::image(replay.contents);
+        let mut image = journal::into_recovered_state(replay.contents);
         image.damage.header = header == Header::Damaged;
         let damage = match (image.damage.is_none(), is_closed) {
             (true, true) => None,
@@ -136,77 +138,77 @@ impl Backup {
             (false, _) => Some(image.damage.to_string()),
         };
         let key = image.meta.remove(IDENTITY).and_then(|text| key::parse(&text));
-        let made = image.meta.remove(MADE).and_then(|made| String::from_utf8(made).ok());
+        let made = image.meta.remove(CREATED_AT).and_then(|made| String::from_utf8(made).ok());
         Ok(Self { image, node: owner, key, made, damage, bytes, file })
     }
 
     /// Stages the backup's journal and key inside the data directory, without touching the existing
     /// files. `beside` is added to the metadata.
-    pub(super) fn returning<'f>(
+    pub(super) fn stage_restore<'f>(
         &self,
         folder: &'f Path,
         beside: &BTreeMap<String, Vec<u8>>,
-    ) -> Result<Returning<'f>, StoreError> {
+    ) -> Result<StagedRestore<'f>, StoreError> {
         let key = self.key.as_ref().expect("the caller has looked for the key");
-        let journal = begin(&folder.join(BACKUPS), RETURNING)?;
-        let returning = Returning { folder, journal };
-        let keeps = |name: &str| ![IDENTITY, MADE].contains(&name);
-        sift(&self.file, &returning.journal, Some(key.node_id()), keeps, beside)?;
-        key::prepare(returning.journal.parent().expect("it lies in a folder"), key)?;
-        Ok(returning)
+        let journal = create_temp_dir(&folder.join(BACKUPS), RESTORING)?;
+        let staged = StagedRestore { folder, journal };
+        let keeps = |name: &str| ![IDENTITY, CREATED_AT].contains(&name);
+        copy_filtered(&self.file, &staged.journal, Some(key.node_id()), keeps, beside)?;
+        key::prepare(staged.journal.parent().expect("it lies in a folder"), key)?;
+        Ok(staged)
     }
 }
 
 /// The journal and key of a node being restored, fully written but not yet moved into place. They
 /// are removed on drop unless published.
-pub(super) struct Returning<'f> {
+pub(super) struct StagedRestore<'f> {
     folder: &'f Path,
     journal: PathBuf,
 }
 
-impl Returning<'_> {
+impl StagedRestore<'_> {
     /// Moves the files into the data directory, which must no longer hold a node's data. The key is
     /// renamed last, as for a new node.
     pub(super) fn publish(self) -> Result<(), StoreError> {
-        let key = self.journal.with_file_name(key::FRESH);
-        journal::rename(&key, &self.folder.join(key::FRESH))?;
+        let key = self.journal.with_file_name(key::PENDING_NAME);
+        journal::rename(&key, &self.folder.join(key::PENDING_NAME))?;
         journal::rename(&self.journal, &self.folder.join(journal::NAME))?;
         key::publish(self.folder).map(drop)
     }
 }
 
-impl Drop for Returning<'_> {
+impl Drop for StagedRestore<'_> {
     fn drop(&mut self) {
-        remove(&self.journal);
+        remove_temp_dir(&self.journal);
     }
 }
 
 /// Copies the disk's contents into an unlinked temporary file. Fails if any of them is damaged.
 pub(super) fn copy(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreError> {
-    let place = begin(backups, COPY)?;
+    let place = create_temp_dir(backups, COPY)?;
     let copied = disk.copy_to(&place).and_then(|lost| match lost.is_none() {
-        true => taken(&place),
+        true => open_for_reading(&place),
         false => Err(StoreError::Damaged(lost)),
     });
-    remove(&place);
+    remove_temp_dir(&place);
     copied
 }
 
 /// Builds a backup file from a raw copy, with `made` as its creation time. The journal's metadata
 /// is included only if `key` is given.
-pub(super) fn sifted(
+pub(super) fn build_backup(
     copy: &File,
     backups: &Path,
     node: &NodeId,
     key: Option<&Keypair>,
     made: &str,
 ) -> Result<File, StoreError> {
-    let mut beside = BTreeMap::from([(MADE.to_owned(), made.into())]);
-    beside.extend(key.map(|key| (IDENTITY.to_owned(), key::text(key).into_bytes())));
-    let place = begin(backups, SIFTED)?;
-    let sifted =
-        sift(copy, &place, Some(*node), |_| key.is_some(), &beside).and_then(|()| taken(&place));
-    remove(&place);
+    let mut beside = BTreeMap::from([(CREATED_AT.to_owned(), made.into())]);
+    beside.extend(key.map(|key| (IDENTITY.to_owned(), key::serialize(key).into_bytes())));
+    let place = create_temp_dir(backups, FILTERED)?;
+    let sifted = copy_filtered(copy, &place, Some(*node), |_| key.is_some(), &beside)
+        .and_then(|()| open_for_reading(&place));
+    remove_temp_dir(&place);
     sifted
 }
 
@@ -219,8 +221,8 @@ pub(super) fn sifted(
 pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
     let backups = folder.join(BACKUPS);
     let place = match at {
-        0 => begin(&backups, RECEIVED)?,
-        _ => received(folder).join(journal::NAME),
+        0 => create_temp_dir(&backups, RECEIVED)?,
+        _ => received_dir(folder).join(journal::NAME),
     };
     let attempt = || -> io::Result<u64> {
         let mut options = OpenOptions::new();
@@ -240,7 +242,7 @@ pub fn receive(folder: &Path, at: u64, part: &[u8]) -> Result<u64, StoreError> {
 }
 
 /// Returns the directory of the backup upload.
-pub fn received(folder: &Path) -> PathBuf {
+pub fn received_dir(folder: &Path) -> PathBuf {
     folder.join(BACKUPS).join(RECEIVED)
 }
 
@@ -249,9 +251,15 @@ pub fn received(folder: &Path) -> PathBuf {
 /// # Errors
 /// [`StoreError`]; the upload is then unchanged.
 pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
-    let place = received(folder).join(journal::NAME);
-    let fresh = place.with_file_name(journal::FRESH);
-    sift(&taken(&place)?, &fresh, None, |name| name == MADE, &BTreeMap::new())?;
+    let place = received_dir(folder).join(journal::NAME);
+    let fresh = place.with_file_name(journal::TEMP_NAME);
+    copy_filtered(
+        &open_for_reading(&place)?,
+        &fresh,
+        None,
+        |name| name == CREATED_AT,
+        &BTreeMap::new(),
+    )?;
     journal::rename(&fresh, &place)
 }
 
@@ -261,24 +269,24 @@ pub fn strip_received(folder: &Path) -> Result<(), StoreError> {
 /// # Errors
 /// [`StoreError`]; the upload then stays where it is.
 pub fn keep_received(folder: &Path, name: &str) -> Result<PathBuf, StoreError> {
-    archive::adopt(&received(folder), &folder.join(BACKUPS), name)
+    archive::adopt(&received_dir(folder), &folder.join(BACKUPS), name)
 }
 
 /// Deletes the uploaded backup.
 pub fn forget_received(folder: &Path) {
-    remove(&received(folder).join(journal::NAME));
+    remove_temp_dir(&received_dir(folder).join(journal::NAME));
 }
 
 /// Removes the temporary copies and partial uploads that a crash left behind.
-pub(super) fn tidy(folder: &Path) {
-    for name in [COPY, SIFTED, RECEIVED, RETURNING] {
-        remove(&folder.join(BACKUPS).join(name).join(journal::NAME));
+pub(super) fn remove_temp_dirs(folder: &Path) {
+    for name in [COPY, FILTERED, RECEIVED, RESTORING] {
+        remove_temp_dir(&folder.join(BACKUPS).join(name).join(journal::NAME));
     }
 }
 
 /// Creates an empty directory `name` among the backups, and returns the path for a journal in it.
-fn begin(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
-    archive::make_folder(backups)?;
+fn create_temp_dir(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
+    archive::ensure_backup_dir(backups)?;
     let folder = backups.join(name);
     let attempt = || -> io::Result<()> {
         match fs::remove_dir_all(&folder) {
@@ -290,14 +298,14 @@ fn begin(backups: &Path, name: &str) -> Result<PathBuf, StoreError> {
     Ok(folder.join(journal::NAME))
 }
 
-fn taken(place: &Path) -> Result<File, StoreError> {
+fn open_for_reading(place: &Path) -> Result<File, StoreError> {
     let file = files::open(place, OpenOptions::new().read(true));
     file.map_err(|e| StoreError::io("open", place, &e))
 }
 
-/// Removes a directory created by [`begin`], if it exists. If that fails, the next use of the name
+/// Removes a directory created by [`create_temp_dir`], if it exists. If that fails, the next use of the name
 /// removes it.
-fn remove(place: &Path) {
+fn remove_temp_dir(place: &Path) {
     if let Some(folder) = place.parent()
         && let Err(error) = fs::remove_dir_all(folder)
         && error.kind() != io::ErrorKind::NotFound
@@ -307,14 +315,14 @@ fn remove(place: &Path) {
 }
 
 /// The source of a value for the new file: a location in the old file, or memory.
-enum Source {
-    There(Located),
-    Here(Value),
+enum BackupValueSource {
+    InFile(ValueLocation),
+    InMemory(Value),
 }
 
 /// Writes a new journal with the replica of `from`, the metadata whose names satisfy `keeps`, and
 /// the metadata in `beside`. Its owner is `node`, or else the owner of `from`.
-fn sift(
+fn copy_filtered(
     from: &File,
     to: &Path,
     node: Option<NodeId>,
@@ -323,16 +331,18 @@ fn sift(
 ) -> Result<(), StoreError> {
     let scanned = from
         .metadata()
-        .and_then(|found| scan(from, found.len(), |_, located| Source::There(located)));
+        .and_then(|found| scan(from, found.len(), |_, located| BackupValueSource::InFile(located)));
     let replay = scanned.map_err(|e| StoreError::io("copy into", to, &e))?.replay;
     let mut contents = replay.contents;
     let node = node.or(contents.owner).unwrap_or(NodeId([0; 32]));
     contents.meta.retain(|name, _| keeps(name));
-    let beside = beside.iter().map(|(name, value)| (name.clone(), Source::Here(value[..].into())));
+    let beside = beside
+        .iter()
+        .map(|(name, value)| (name.clone(), BackupValueSource::InMemory(value[..].into())));
     contents.meta.extend(beside);
     journal::create(to, &node, replay.commit, &contents, |source| match source {
-        Source::Here(value) => Ok(value.clone()),
-        Source::There(located) => {
+        BackupValueSource::InMemory(value) => Ok(value.clone()),
+        BackupValueSource::InFile(located) => {
             let mut bytes = vec![0; located.len];
             from.read_exact_at(&mut bytes, located.at)?;
             Ok(bytes.into())
@@ -341,15 +351,15 @@ fn sift(
 }
 
 /// Opens a user-supplied path without blocking, since a FIFO would otherwise hang the reader.
-fn open(path: &Path) -> io::Result<File> {
+fn open_nonblocking(path: &Path) -> io::Result<File> {
     let flags = OFlags::NONBLOCK.bits().cast_signed();
     OpenOptions::new().read(true).custom_flags(flags).open(path)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::suite::{change, change_bytes, flip, home, journal as on};
-    use super::super::{Folder, Home, Write};
+    use super::super::suite::{change, change_bytes, flip_bit, journal as on, open_data_dir};
+    use super::super::{DataDir, Folder, Write};
     use super::*;
 
     /// Returns a backup of a journal with two changes and one secret metadata value.
@@ -360,7 +370,7 @@ mod tests {
         let backups = folder.join(BACKUPS);
         let copy = copy(&mut disk, &backups).unwrap();
         let node = key.map_or(NodeId([7; 32]), Keypair::node_id);
-        let file = sifted(&copy, &backups, &node, key, "now").unwrap();
+        let file = build_backup(&copy, &backups, &node, key, "now").unwrap();
         assert_eq!(fs::read_dir(&backups).unwrap().count(), 0, "nothing is left behind");
         let mut bytes = vec![0; file.metadata().unwrap().len().try_into().unwrap()];
         file.read_exact_at(&mut bytes, 0).unwrap();
@@ -368,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_has_no_secret_of_its_node_unless_that_was_asked_for() {
+    fn backup_omits_node_secrets_by_default() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::write(&path, backup(dir.path(), None)).unwrap();
@@ -382,14 +392,14 @@ mod tests {
 
     /// A copy that omits a change with a bad checksum must not pass as intact.
     #[test]
-    fn no_backup_is_made_of_a_journal_that_lost_something() {
+    fn backup_of_damaged_journal_is_refused() {
         for (lost, is_rewritten) in [(1, false), (1, true), (2, false)] {
             let dir = tempfile::tempdir().unwrap();
             let backups = dir.path().join(BACKUPS);
             let mut disk = on(dir.path());
             disk.commit(&[change(1, 1)]).unwrap();
             disk.commit(&[change(1, 2)]).unwrap();
-            flip(&dir.path().join("journal"), &change_bytes(1, lost));
+            flip_bit(&dir.path().join("journal"), &change_bytes(1, lost));
             if is_rewritten {
                 disk.compact().unwrap();
             }
@@ -406,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_of_a_backup_shows() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let key = Keypair::from_seed([3; 32]);
@@ -427,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_becomes_that_of_the_backups_node() {
+    fn identity_restore_installs_the_backups_node() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let key = Keypair::from_seed([3; 32]);
@@ -435,9 +445,11 @@ mod tests {
         let there = tempfile::tempdir().unwrap();
         let found = Backup::read(&path).unwrap();
         let folder = std::sync::Arc::new(Folder::open(there.path()).unwrap());
-        let told = [("told".to_owned(), b"x".into())].into();
-        assert!(Home::bring_back(&folder, "reset", &found, &told).unwrap().is_none());
-        let home = Home::open(folder).unwrap();
+        let extra_meta = [("told".to_owned(), b"x".into())].into();
+        assert!(
+            DataDir::restore_identity(&folder, "reset", &found, &extra_meta).unwrap().is_none()
+        );
+        let home = DataDir::open(folder).unwrap();
         assert_eq!(home.key.node_id(), key.node_id());
         assert_eq!((home.image.changes.len(), home.is_behind), (2, false));
         let names: Vec<_> = home.image.meta.keys().map(String::as_str).collect();
@@ -446,12 +458,12 @@ mod tests {
 
     /// On a full disk, the old files must not be archived before the new ones are written.
     #[test]
-    fn a_folder_stays_as_it_is_where_the_backup_cannot_be_written_into_it() {
+    fn failed_restore_leaves_data_dir_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::write(&path, backup(dir.path(), Some(&Keypair::from_seed([3; 32])))).unwrap();
         let there = tempfile::tempdir().unwrap();
-        let node = home(there.path()).key.node_id();
+        let node = open_data_dir(there.path()).key.node_id();
         let folder = loop {
             // The store's thread may still hold the lock.
             if let Ok(folder) = Folder::open(there.path()) {
@@ -461,14 +473,14 @@ mod tests {
         let mut found = Backup::read(&path).unwrap();
         found.file = OpenOptions::new().append(true).open(&path).unwrap();
 
-        Home::bring_back(&folder, "before", &found, &BTreeMap::new()).unwrap_err();
+        DataDir::restore_identity(&folder, "before", &found, &BTreeMap::new()).unwrap_err();
 
-        assert_eq!(Home::open(folder).unwrap().key.node_id(), node);
+        assert_eq!(DataDir::open(folder).unwrap().key.node_id(), node);
         assert_eq!(fs::read_dir(there.path().join(BACKUPS)).unwrap().count(), 0);
     }
 
     #[test]
-    fn a_backup_that_was_received_is_kept_without_the_keys_of_its_node() {
+    fn uploaded_backup_is_kept_without_node_keys() {
         let dir = tempfile::tempdir().unwrap();
         let key = Keypair::from_seed([3; 32]);
         receive(dir.path(), 0, &backup(dir.path(), Some(&key))).unwrap();
@@ -482,15 +494,15 @@ mod tests {
     }
 
     #[test]
-    fn a_start_removes_a_backup_that_was_received_in_part() {
+    fn startup_removes_partial_upload() {
         let dir = tempfile::tempdir().unwrap();
         receive(dir.path(), 0, b"abc").unwrap();
-        let _home = home(dir.path());
-        assert!(!received(dir.path()).exists());
+        let _home = open_data_dir(dir.path());
+        assert!(!received_dir(dir.path()).exists());
     }
 
     #[test]
-    fn parts_are_taken_in_their_order_alone() {
+    fn upload_parts_are_accepted_only_in_order() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(receive(dir.path(), 3, b"x").unwrap(), 0);
         assert_eq!(receive(dir.path(), 0, b"abc").unwrap(), 3);
@@ -500,6 +512,6 @@ mod tests {
         assert_eq!(fs::read(kept.join("journal")).unwrap(), b"abcde");
         assert_eq!(receive(dir.path(), 0, b"z").unwrap(), 1);
         forget_received(dir.path());
-        assert!(!received(dir.path()).exists());
+        assert!(!received_dir(dir.path()).exists());
     }
 }

@@ -7,13 +7,13 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::Home;
-use super::suite::{change, change_bytes, home};
+use super::DataDir;
+use super::suite::{change, change_bytes, open_data_dir};
 
 /// The environment variable that passes the data directory to the child process.
 const CHILD: &str = "PEERAGE_TEST_STORE_CHILD";
 
-const THIS: &str = "crash::everything_acknowledged_survives_a_kill_in_the_middle_of_commits";
+const TEST_NAME: &str = "crash::everything_acknowledged_survives_a_kill_in_the_middle_of_commits";
 
 const ROUNDS: u64 = 25;
 
@@ -26,7 +26,7 @@ fn everything_acknowledged_survives_a_kill_in_the_middle_of_commits() {
     let mut acknowledged = Vec::new();
     for round in 0..ROUNDS {
         let mut child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "--nocapture", THIS])
+            .args(["--exact", "--nocapture", TEST_NAME])
             .env(CHILD, dir.path())
             .stdout(Stdio::piped())
             .spawn()
@@ -35,13 +35,13 @@ fn everything_acknowledged_survives_a_kill_in_the_middle_of_commits() {
         // Each round kills the process after a different number of acknowledgements, while more
         // commits are under way.
         for _ in 0..1 + (round * 7) % 40 {
-            let next = lines.find_map(|line| kept(&line.unwrap()));
+            let next = lines.find_map(|line| parse_ack(&line.unwrap()));
             acknowledged.push(next.expect("the child writes until it is killed"));
         }
         child.kill().unwrap();
         child.wait().unwrap();
-        acknowledged.extend(lines.map_while(Result::ok).filter_map(|line| kept(&line)));
-        let Home { store, image, .. } = home(dir.path());
+        acknowledged.extend(lines.map_while(Result::ok).filter_map(|line| parse_ack(&line)));
+        let DataDir { store, image, .. } = open_data_dir(dir.path());
         assert!(image.damage.is_none());
         let changes = BTreeSet::from_iter(image.changes);
         for (writer, seq) in &acknowledged {
@@ -53,14 +53,14 @@ fn everything_acknowledged_survives_a_kill_in_the_middle_of_commits() {
 }
 
 /// Parses an acknowledgement line, or returns `None` if the kill truncated it.
-fn kept(line: &str) -> Option<(u8, u64)> {
+fn parse_ack(line: &str) -> Option<(u8, u64)> {
     let (writer, seq) = line.strip_prefix("kept ")?.strip_suffix('.')?.split_once(' ')?;
     Some((writer.parse().ok()?, seq.parse().ok()?))
 }
 
 /// Runs four concurrent writers, each continuing after its last change on disk.
 fn write_until_killed(folder: &Path) -> ! {
-    let Home { store, image, .. } = home(folder);
+    let DataDir { store, image, .. } = open_data_dir(folder);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let changes = BTreeSet::from_iter(image.changes);
     runtime.block_on(async {

@@ -28,7 +28,7 @@ pub enum StoreError {
     /// The data directory, or a file in it, belongs to another user.
     #[error(
         "{} belongs to user {owner}, and peerage runs as user {us}: {}",
-        path.display(), of_another(path, *owner, *us)
+        path.display(), wrong_owner_hint(path, *owner, *us)
     )]
     WrongOwner {
         /// The affected path.
@@ -55,7 +55,7 @@ pub enum StoreError {
     #[error(
         "{} has format {found}, of an older version of peerage, and this version reads format \
          {FORMAT}: install the older version again; or {}",
-        path.display(), new_node(folder)
+        path.display(), reset_hint(folder)
     )]
     OlderFormat {
         /// The data directory.
@@ -69,7 +69,7 @@ pub enum StoreError {
     #[error(
         "{what}. {}{bring}; or {}",
         whose.as_ref().map(|whose| format!("The directory belongs to {whose}. ")).unwrap_or_default(),
-        new_node(folder)
+        reset_hint(folder)
     )]
     Unfit {
         /// The data directory.
@@ -179,12 +179,12 @@ impl StoreError {
     }
 
     /// Creates the error for an incomplete or inconsistent data directory.
-    pub(super) fn unfit(folder: &Path, what: String, bring: &'static str) -> Self {
+    pub(super) fn inconsistent(folder: &Path, what: String, bring: &'static str) -> Self {
         Self::Unfit { folder: folder.to_owned(), what, whose: None, bring }
     }
 
     /// Adds a description of the directory's node, unless the error already has one.
-    pub(super) fn of(self, known: Option<String>) -> Self {
+    pub(super) fn with_owner(self, known: Option<String>) -> Self {
         match self {
             Self::Unfit { folder, what, whose, bring } => {
                 Self::Unfit { folder, what, whose: whose.or(known), bring }
@@ -194,7 +194,7 @@ impl StoreError {
     }
 
     /// Creates the error for a file in an unsupported format.
-    pub(super) fn format(folder: &Path, path: PathBuf, found: u16) -> Self {
+    pub(super) fn unsupported_format(folder: &Path, path: PathBuf, found: u16) -> Self {
         match found > FORMAT {
             true => Self::NewerFormat { path, found, known: FORMAT },
             false => Self::OlderFormat { folder: folder.to_owned(), path, found },
@@ -202,7 +202,7 @@ impl StoreError {
     }
 
     /// Returns whether every restart will fail too until an operator fixes the files.
-    pub fn needs_somebody(&self) -> bool {
+    pub fn needs_operator(&self) -> bool {
         match self {
             Self::Unfit { .. } | Self::OlderFormat { .. } | Self::NewerFormat { .. } => true,
             Self::Failed { failure, .. } => *failure == Failure::Foreign,
@@ -236,7 +236,7 @@ impl StoreError {
 }
 
 /// Returns instructions for resetting the host to a new node, whatever its data directory contains.
-fn new_node(folder: &Path) -> String {
+fn reset_hint(folder: &Path) -> String {
     format!(
         "make this host a new node by `peerage reset --identity --data-dir {}`, which keeps all that \
          lies there in its backup; it then joins again (`peerage join --replace` takes the old name \
@@ -247,7 +247,7 @@ fn new_node(folder: &Path) -> String {
 
 /// Returns the remedy for a path that belongs to another user. Root is not advised to take
 /// ownership, because the service could then no longer start.
-fn of_another(path: &Path, owner: u32, us: u32) -> String {
+fn wrong_owner_hint(path: &Path, owner: u32, us: u32) -> String {
     if us == 0 {
         format!("run it as that user, `sudo -u '#{owner}' peerage ...`")
     } else {
@@ -263,14 +263,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_is_not_told_to_take_the_folder_from_its_service() {
+    fn root_is_not_advised_to_chown_the_data_dir() {
         let of = |us| StoreError::WrongOwner { path: "/data".into(), owner: 997, us }.to_string();
         assert!(of(0).contains("sudo -u '#997' peerage") && !of(0).contains("chown"), "{}", of(0));
         assert!(of(1000).contains("chown -R 1000 /data"), "{}", of(1000));
     }
 
     #[test]
-    fn an_error_says_what_happened_and_what_to_do() {
+    fn error_message_has_cause_and_remedy() {
         let full = io::Error::from(io::ErrorKind::StorageFull);
         let text = StoreError::io("write", Path::new("/data/journal"), &full).to_string();
         assert!(text.starts_with("cannot write /data/journal: "), "{text}");

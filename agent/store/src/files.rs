@@ -55,12 +55,12 @@ pub(super) fn replace(path: &Path, fresh: &Path, bytes: &[u8]) -> io::Result<()>
     remove(fresh)?;
     write_new(fresh, bytes)?;
     fs::rename(fresh, path)?;
-    sync_folder_of(path)
+    sync_parent_dir(path)
 }
 
 /// Syncs the parent directory of `path`, so that a created or renamed file survives a power
 /// failure.
-pub(super) fn sync_folder_of(path: &Path) -> io::Result<()> {
+pub(super) fn sync_parent_dir(path: &Path) -> io::Result<()> {
     let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     File::open(parent)?.sync_all()
 }
@@ -74,7 +74,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Returns whether `path` exists, counting a dangling link.
-pub(super) fn is_there(path: &Path) -> io::Result<bool> {
+pub(super) fn exists(path: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -83,18 +83,18 @@ pub(super) fn is_there(path: &Path) -> io::Result<bool> {
 }
 
 /// Appends a line with a checksum over `purpose` and `text`.
-pub(super) fn sealed(purpose: &str, text: &str) -> String {
-    format!("{text}check {}\n", check(purpose, text))
+pub(super) fn with_checksum(purpose: &str, text: &str) -> String {
+    format!("{text}check {}\n", checksum(purpose, text))
 }
 
 /// Returns the text of a small file if its checksum is valid.
-pub(super) fn opened<'t>(purpose: &str, file: &'t [u8]) -> Option<&'t str> {
+pub(super) fn verify_checksum<'t>(purpose: &str, file: &'t [u8]) -> Option<&'t str> {
     let file = std::str::from_utf8(file).ok()?;
     let (text, sum) = file.split_at(file.strip_suffix('\n')?.rfind("check ")?);
-    (sum.strip_prefix("check ")?.strip_suffix('\n')? == check(purpose, text)).then_some(text)
+    (sum.strip_prefix("check ")?.strip_suffix('\n')? == checksum(purpose, text)).then_some(text)
 }
 
-fn check(purpose: &str, text: &str) -> String {
+fn checksum(purpose: &str, text: &str) -> String {
     let hash = Sha256::new().chain_update(purpose).chain_update([0]).chain_update(text).finalize();
     data_encoding::HEXLOWER.encode(&hash[..8])
 }
@@ -104,22 +104,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flipped_bit_of_a_small_file_shows() {
-        let whole = sealed("node.key", "peerage\nseed 00ff\n");
-        assert_eq!(opened("node.key", whole.as_bytes()), Some("peerage\nseed 00ff\n"));
-        assert_eq!(opened("node.about", whole.as_bytes()), None, "a file is what its name says");
+    fn checksum_detects_every_bit_flip_and_truncation() {
+        let whole = with_checksum("node.key", "peerage\nseed 00ff\n");
+        assert_eq!(verify_checksum("node.key", whole.as_bytes()), Some("peerage\nseed 00ff\n"));
+        assert_eq!(
+            verify_checksum("node.about", whole.as_bytes()),
+            None,
+            "a file is what its name says"
+        );
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone().into_bytes();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(opened("node.key", &bytes), None, "bit {bit}");
+            assert_eq!(verify_checksum("node.key", &bytes), None, "bit {bit}");
         }
         for len in 0..whole.len() {
-            assert_eq!(opened("node.key", &whole.as_bytes()[..len]), None, "cut to {len}");
+            assert_eq!(verify_checksum("node.key", &whole.as_bytes()[..len]), None, "cut to {len}");
         }
     }
 
     #[test]
-    fn neither_a_link_nor_a_pipe_is_opened() {
+    fn symlinks_and_fifos_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let (target, link) = (dir.path().join("target"), dir.path().join("link"));
         fs::write(&target, "kept").unwrap();

@@ -37,7 +37,7 @@ impl Folder {
             .mode(0o700)
             .create(path)
             .map_err(|e| StoreError::io("create", path, &e))?;
-        keep_private(path, 0)?;
+        enforce_private(path, 0)?;
         let lock_path = path.join("lock");
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -77,7 +77,7 @@ impl Drop for Folder {
 
 /// Recursively rejects files of other users and removes group and other permissions from ours.
 /// Skips symbolic links, since the agent creates none.
-fn keep_private(path: &Path, depth: usize) -> Result<(), StoreError> {
+fn enforce_private(path: &Path, depth: usize) -> Result<(), StoreError> {
     let fail = |attempt, error: io::Error| StoreError::io(attempt, path, &error);
     let metadata = fs::symlink_metadata(path).map_err(|e| fail("look at", e))?;
     if metadata.is_symlink() && depth > 0 {
@@ -97,7 +97,7 @@ fn keep_private(path: &Path, depth: usize) -> Result<(), StoreError> {
         for entry in fs::read_dir(path).map_err(|e| fail("read", e))? {
             let entry = entry.map_err(|e| fail("read", e))?;
             if depth > 0 || entry.file_name() != LOST_AND_FOUND {
-                keep_private(&entry.path(), depth + 1)?;
+                enforce_private(&entry.path(), depth + 1)?;
             }
         }
     }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_agent_is_refused_by_the_name_of_the_folder_and_the_pid_of_the_first() {
+    fn second_agent_is_refused_with_path_and_pid() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data");
         let first = Folder::open(&path).unwrap();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_the_folder_stays_open_to_others() {
+    fn open_tightens_permissions_recursively() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data");
         fs::create_dir_all(path.join("backup/old")).unwrap();

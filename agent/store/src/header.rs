@@ -25,7 +25,7 @@ const MAGIC: &[u8; 14] = b"peerage-store\0";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Header {
     /// A journal in the current format, with its owner.
-    Of(NodeId),
+    Current(NodeId),
     /// A journal of a format that this version does not read.
     Format(u16),
     /// The header is missing or damaged.
@@ -36,10 +36,10 @@ impl Header {
     pub(super) fn parse(bytes: &[u8]) -> Self {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else { return Self::Damaged };
         let format = u16::from_be_bytes([header[14], header[15]]);
-        match header[..14] == MAGIC[..] && sum(&header[..56]) == header[56..] {
+        match header[..14] == MAGIC[..] && checksum(&header[..56]) == header[56..] {
             true if format == FORMAT => {
                 let node = header[16..48].try_into().expect("32 bytes were sliced");
-                Self::Of(NodeId(node))
+                Self::Current(NodeId(node))
             }
             true => Self::Format(format),
             false => Self::Damaged,
@@ -47,16 +47,16 @@ impl Header {
     }
 
     /// Returns whether `bytes` start with the journal magic, regardless of the format version.
-    pub(super) fn is_of_journal(bytes: &[u8]) -> bool {
+    pub(super) fn has_magic(bytes: &[u8]) -> bool {
         bytes.get(..14) == Some(MAGIC)
     }
 
-    pub(super) fn bytes(node: &NodeId) -> [u8; HEADER_LEN] {
+    pub(super) fn encode(node: &NodeId) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         header[..14].copy_from_slice(MAGIC);
         header[14..16].copy_from_slice(&FORMAT.to_be_bytes());
         header[16..48].copy_from_slice(node.as_bytes());
-        let sum = sum(&header[..56]);
+        let sum = checksum(&header[..56]);
         header[56..].copy_from_slice(&sum);
         header
     }
@@ -65,16 +65,16 @@ impl Header {
 #[cfg(test)]
 impl Header {
     /// Returns a copy of `file` whose header has this format version.
-    pub(super) fn of_format(format: u16, file: &[u8]) -> Vec<u8> {
+    pub(super) fn with_format(format: u16, file: &[u8]) -> Vec<u8> {
         let mut file = file.to_vec();
         file[14..16].copy_from_slice(&format.to_be_bytes());
-        let sum = sum(&file[..56]);
+        let sum = checksum(&file[..56]);
         file[56..HEADER_LEN].copy_from_slice(&sum);
         file
     }
 }
 
-fn sum(bytes: &[u8]) -> [u8; 8] {
+fn checksum(bytes: &[u8]) -> [u8; 8] {
     *Sha256::digest(bytes).first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
@@ -83,10 +83,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_reads_back_and_every_flipped_bit_shows() {
+    fn header_round_trips_and_detects_bit_flips() {
         let node = NodeId([7; 32]);
-        let header = Header::bytes(&node);
-        assert_eq!(Header::parse(&header), Header::Of(node));
+        let header = Header::encode(&node);
+        assert_eq!(Header::parse(&header), Header::Current(node));
         for bit in 0..HEADER_LEN * 8 {
             let mut bytes = header;
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -96,8 +96,8 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_named() {
-        let header = Header::of_format(FORMAT + 1, &Header::bytes(&NodeId([7; 32])));
+    fn newer_format_version_is_reported() {
+        let header = Header::with_format(FORMAT + 1, &Header::encode(&NodeId([7; 32])));
         assert_eq!(Header::parse(&header), Header::Format(FORMAT + 1));
     }
 }

@@ -11,18 +11,18 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use peerage_crdt::Floor;
+use peerage_crdt::GcWatermark;
 use peerage_types::id::NodeId;
 
-use super::about::{self, About, Label};
 use super::files;
 use super::folder::Folder;
 use super::header::{HEADER_LEN, Header};
-use super::live::Live;
-use super::record::{self, Place, Subject, Value};
-use super::replay::{Contents, Replay};
-use super::scan::{Located, scan};
-use super::{Damage, Disk, Failure, Image, Report, StoreError, Write};
+use super::live_bytes::LiveBytes;
+use super::node_info::{self, Label, NodeInfoFile};
+use super::record::{self, RecordPosition, RecordSubject, Value};
+use super::replay::{JournalContents, Replay};
+use super::scan::{ValueLocation, scan};
+use super::{Damage, Disk, Failure, RecoveredState, Report, StoreError, Write};
 
 /// Minimum file size for automatic compaction, in bytes.
 pub(super) const COMPACT_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -32,7 +32,7 @@ pub(super) const NAME: &str = "journal";
 
 /// Names of the companion files: the temporary file of a rewrite, the copy of a damaged journal,
 /// and a torn tail.
-pub(super) const FRESH: &str = "journal.new";
+pub(super) const TEMP_NAME: &str = "journal.new";
 pub(super) const DAMAGED: &str = "journal.damaged";
 pub(super) const TORN: &str = "journal.torn";
 
@@ -55,10 +55,10 @@ pub struct Journal {
     /// The number of the last commit.
     commit: u64,
     /// The sizes of the live records.
-    live: Live,
+    live: LiveBytes,
     /// `tidy` rewrites the file only if it is longer than this, in bytes. A failed rewrite raises
     /// it, so that a full disk is not retried after every commit.
-    rewritten_from: u64,
+    rewrite_threshold: u64,
     /// Whether the last rewrite failed. The next one waits until the file is longer than
     /// `rewritten_from`.
     rewrite_failed: bool,
@@ -73,9 +73,9 @@ pub struct Journal {
     /// Whether the file ends with a close marker.
     is_marked: bool,
     /// Whether the header is unreadable.
-    is_headless: bool,
+    is_header_damaged: bool,
     /// Whether the file was truncated within the contents that it was created with.
-    is_cut: bool,
+    is_truncated: bool,
     /// Set once the on-disk state is unknown. After a failed sync the page cache may show bytes
     /// that the disk never received, so no later commit can be guaranteed.
     failed: Option<StoreError>,
@@ -84,9 +84,9 @@ pub struct Journal {
 impl Journal {
     /// Durably creates the journal in a data directory that has none.
     pub(super) fn create(folder: &Folder, owner: &NodeId) -> Result<(), StoreError> {
-        let (path, fresh) = (folder.path().join(NAME), folder.path().join(FRESH));
+        let (path, fresh) = (folder.path().join(NAME), folder.path().join(TEMP_NAME));
         files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
-        create(&fresh, owner, 0, &Contents::default(), |value: &Value| Ok(value.clone()))?;
+        create(&fresh, owner, 0, &JournalContents::default(), |value: &Value| Ok(value.clone()))?;
         rename(&fresh, &path)
     }
 
@@ -95,7 +95,7 @@ impl Journal {
     ///
     /// # Errors
     /// [`StoreError`] for an unsupported format, a file that is not a journal, or an I/O error.
-    pub fn open(folder: Arc<Folder>) -> Result<(Self, Image), StoreError> {
+    pub fn open(folder: Arc<Folder>) -> Result<(Self, RecoveredState), StoreError> {
         let path = folder.path().join(NAME);
         let fail = |error: io::Error| StoreError::io("open", &path, &error);
         let file = files::open(&path, OpenOptions::new().read(true).write(true)).map_err(fail)?;
@@ -109,52 +109,52 @@ impl Journal {
             label: None,
             end: 0,
             commit: 0,
-            live: Live::default(),
-            rewritten_from: COMPACT_BYTES_MIN,
+            live: LiveBytes::default(),
+            rewrite_threshold: COMPACT_BYTES_MIN,
             rewrite_failed: false,
             damaged: false,
             lost: Damage::default(),
             torn: 0,
             is_marked: false,
-            is_cut: false,
-            is_headless: false,
+            is_truncated: false,
+            is_header_damaged: false,
             failed: None,
         };
         let header = Header::parse(&header[..read]);
         if let Header::Format(found) = header {
-            return Err(StoreError::format(journal.folder.path(), path, found));
+            return Err(StoreError::unsupported_format(journal.folder.path(), path, found));
         }
-        let contents = journal.resume(|value, _| Value::from(value), |value| value.len())?;
+        let contents = journal.recover(|value, _| Value::from(value), |value| value.len())?;
         journal.owner = match header {
-            Header::Of(node) => Some(node),
+            Header::Current(node) => Some(node),
             _ => contents.owner,
         };
         if journal.commit == 0 {
             return Err(match header {
-                Header::Of(_) => journal.unfit(LOST_ALL),
-                _ => journal.is_none(read),
+                Header::Current(_) => journal.damaged_error(LOST_ALL),
+                _ => journal.not_a_journal_error(read),
             });
         }
         // A new file ends with a marker and is synced before it is renamed, so a file without any
         // marker has been truncated.
-        journal.is_cut = !contents.marked && !journal.damaged;
-        journal.is_headless = header == Header::Damaged;
-        journal.damaged |= journal.is_headless || contents.owner != journal.owner;
-        let image = journal.image(contents);
+        journal.is_truncated = !contents.marked && !journal.damaged;
+        journal.is_header_damaged = header == Header::Damaged;
+        journal.damaged |= journal.is_header_damaged || contents.owner != journal.owner;
+        let image = journal.build_state(contents);
         Ok((journal, image))
     }
 
     /// Returns the error for a file with neither a header nor any record.
-    fn is_none(&self, read: usize) -> StoreError {
+    fn not_a_journal_error(&self, read: usize) -> StoreError {
         match read {
-            0 => self.unfit("it is empty: all that it held is lost"),
-            _ => self.unfit("it does not begin as a journal of peerage does"),
+            0 => self.damaged_error("it is empty: all that it held is lost"),
+            _ => self.damaged_error("it does not begin as a journal of peerage does"),
         }
     }
 
-    pub(super) fn unfit(&self, what: &str) -> StoreError {
+    pub(super) fn damaged_error(&self, what: &str) -> StoreError {
         let what = format!("{} is damaged: {what}", self.path.display());
-        StoreError::unfit(
+        StoreError::inconsistent(
             self.folder.path(),
             what,
             "Bring the file back from a backup of this host",
@@ -163,26 +163,26 @@ impl Journal {
 
     /// Scans the file and positions the journal after its last valid commit. `keep` converts each
     /// value for storage, and `size` returns the length of a converted value.
-    fn resume<V>(
+    fn recover<V>(
         &mut self,
-        keep: impl FnMut(&[u8], Located) -> V,
+        keep: impl FnMut(&[u8], ValueLocation) -> V,
         size: impl Fn(&V) -> usize,
-    ) -> Result<Contents<V>, StoreError> {
-        let len = self.file.metadata().map_err(|e| self.error("read", &e))?.len();
-        let scanned = scan(&self.file, len, keep).map_err(|e| self.error("read", &e))?;
+    ) -> Result<JournalContents<V>, StoreError> {
+        let len = self.file.metadata().map_err(|e| self.io_error("read", &e))?.len();
+        let scanned = scan(&self.file, len, keep).map_err(|e| self.io_error("read", &e))?;
         let replay = scanned.replay;
         self.torn = len.saturating_sub(replay.end);
         self.end = replay.end;
         self.commit = replay.commit;
         self.damaged = !replay.contents.damage().is_none();
-        self.live = Live::of(&replay.contents, size);
+        self.live = LiveBytes::of(&replay.contents, size);
         self.is_marked = false;
         Ok(replay.contents)
     }
 
     /// Truncates the bytes after the last commit and saves them to a separate file. Unless a power
     /// failure left them, they are the remains of acknowledged commits that the disk damaged.
-    fn cut_off(&mut self) -> Result<(), StoreError> {
+    fn truncate_torn_tail(&mut self) -> Result<(), StoreError> {
         if self.torn == 0 {
             return Ok(());
         }
@@ -201,8 +201,8 @@ impl Journal {
             // commit.
             tracing::warn!(%error, path = %kept.display(), "the torn end could not be kept");
         }
-        self.file.set_len(self.end).map_err(|e| self.error("write", &e))?;
-        self.file.sync_all().map_err(|e| self.error("write", &e))?;
+        self.file.set_len(self.end).map_err(|e| self.io_error("write", &e))?;
+        self.file.sync_all().map_err(|e| self.io_error("write", &e))?;
         self.torn = 0;
         Ok(())
     }
@@ -213,7 +213,7 @@ impl Journal {
     }
 
     /// Sets the owner of a journal whose owner record was lost.
-    pub(super) fn belongs_to(&mut self, node: NodeId) {
+    pub(super) fn set_owner(&mut self, node: NodeId) {
         self.owner = Some(node);
     }
 
@@ -224,20 +224,20 @@ impl Journal {
 
     /// Returns whether the file was truncated within its initial contents, which a power failure
     /// cannot cause.
-    pub(super) fn is_cut(&self) -> bool {
-        self.is_cut
+    pub(super) fn is_truncated(&self) -> bool {
+        self.is_truncated
     }
 
     /// Returns the number of bytes after the last valid commit.
-    pub(super) fn torn(&self) -> u64 {
+    pub(super) fn torn_bytes(&self) -> u64 {
         self.torn
     }
 
     /// Replaces the journal with a new file that holds only the live records. If the journal is
     /// damaged, a copy is kept for the operator.
     fn rewrite(&mut self) -> Result<(), StoreError> {
-        self.cut_off()?;
-        let fresh = self.folder.path().join(FRESH);
+        self.truncate_torn_tail()?;
+        let fresh = self.folder.path().join(TEMP_NAME);
         files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
         let lost = self.copy_to(&fresh).inspect_err(|_| {
             // The partial copy would waste space on a disk that may be full.
@@ -251,10 +251,10 @@ impl Journal {
         // must take no more commits.
         let swapped = rename(&fresh, &self.path).and_then(|()| {
             let file = files::open(&self.path, OpenOptions::new().read(true).write(true));
-            self.file = file.map_err(|e| self.error("open", &e))?;
-            self.is_headless = false;
+            self.file = file.map_err(|e| self.io_error("open", &e))?;
+            self.is_header_damaged = false;
             self.lost = lost;
-            self.resume(|value, _| value.len(), |size| *size).map(drop)
+            self.recover(|value, _| value.len(), |size| *size).map(drop)
         });
         self.failed = swapped.as_ref().err().cloned();
         swapped
@@ -268,9 +268,9 @@ impl Journal {
         io::copy(&mut from, &mut to).map(drop)
     }
 
-    fn image(&self, contents: Contents<Value>) -> Image {
-        let mut image = image(contents);
-        image.damage.header = self.is_headless;
+    fn build_state(&self, contents: JournalContents<Value>) -> RecoveredState {
+        let mut image = into_recovered_state(contents);
+        image.damage.header = self.is_header_damaged;
         image
     }
 
@@ -287,7 +287,7 @@ impl Journal {
     fn write_about(&self, commit: u64) -> Result<(), StoreError> {
         match (&self.label, self.owner) {
             (Some(label), Some(node)) => {
-                let about = About { node, commit, label: label.clone() };
+                let about = NodeInfoFile { node, commit, label: label.clone() };
                 about.write(self.folder.path())
             }
             _ => Ok(()),
@@ -297,20 +297,20 @@ impl Journal {
     /// Appends the encoded records of one commit and syncs them.
     fn append(&mut self, out: &[u8]) -> Result<(), StoreError> {
         if let Err(error) = self.file.write_all_at(out, self.end) {
-            let error = self.error("write", &error);
+            let error = self.io_error("write", &error);
             // Running out of space is recoverable without a restart, provided that the partial
             // commit is truncated.
-            let passes = matches!(
+            let is_recoverable = matches!(
                 error,
                 StoreError::Failed { failure: Failure::Full | Failure::TooLarge, .. }
             );
-            if !passes || self.file.set_len(self.end).is_err() {
+            if !is_recoverable || self.file.set_len(self.end).is_err() {
                 self.failed = Some(error.clone());
             }
             return Err(error);
         }
         if let Err(error) = self.file.sync_data() {
-            let error = self.error("sync", &error);
+            let error = self.io_error("sync", &error);
             self.failed = Some(error.clone());
             return Err(error);
         }
@@ -319,7 +319,7 @@ impl Journal {
         Ok(())
     }
 
-    fn error(&self, attempt: &'static str, error: &io::Error) -> StoreError {
+    fn io_error(&self, attempt: &'static str, error: &io::Error) -> StoreError {
         StoreError::io(attempt, &self.path, error)
     }
 
@@ -330,10 +330,10 @@ impl Journal {
 }
 
 impl Disk for Journal {
-    fn load(&mut self) -> Result<Image, StoreError> {
+    fn load(&mut self) -> Result<RecoveredState, StoreError> {
         let scanned = scan(&self.file, self.end, |value, _| value.into())
-            .map_err(|e| self.error("read", &e))?;
-        Ok(self.image(scanned.replay.contents))
+            .map_err(|e| self.io_error("read", &e))?;
+        Ok(self.build_state(scanned.replay.contents))
     }
 
     fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
@@ -341,12 +341,12 @@ impl Disk for Journal {
             return Err(error.clone());
         }
         let Some(last) = writes.len().checked_sub(1) else { return Ok(()) };
-        self.cut_off()?;
-        let size = writes.iter().map(|write| record::size(write).unwrap_or(0)).sum();
+        self.truncate_torn_tail()?;
+        let size = writes.iter().map(|write| record::estimate_size(write).unwrap_or(0)).sum();
         let mut out = Vec::with_capacity(size);
         for (index, write) in writes.iter().enumerate() {
-            let (subject, value) = record::parts(write)?;
-            let place = Place {
+            let (subject, value) = record::subject_and_value(write)?;
+            let place = RecordPosition {
                 commit: self.commit + 1,
                 index: u32::try_from(index).expect("a group is bounded by GROUP_BYTES_MAX"),
                 last: index == last,
@@ -355,7 +355,7 @@ impl Disk for Journal {
         }
         self.is_marked = false;
         self.append(&out)?;
-        writes.iter().for_each(|write| self.live.note(write));
+        writes.iter().for_each(|write| self.live.record_write(write));
         if writes.iter().any(|write| matches!(write, Write::Mended | Write::ClearReplica)) {
             self.lost = Damage::default();
         }
@@ -363,21 +363,23 @@ impl Disk for Journal {
     }
 
     fn check(&mut self) -> Result<Report, StoreError> {
-        let scanned = scan(&self.file, self.end, |_, _| ()).map_err(|e| self.error("read", &e))?;
+        let scanned =
+            scan(&self.file, self.end, |_, _| ()).map_err(|e| self.io_error("read", &e))?;
         let mut damage = self.damage(&scanned.replay);
         let mut header = [0; HEADER_LEN];
-        let read = read_up_to(&self.file, &mut header).map_err(|e| self.error("read", &e))?;
+        let read = read_up_to(&self.file, &mut header).map_err(|e| self.io_error("read", &e))?;
         damage.header = match Header::parse(&header[..read]) {
-            Header::Of(node) => Some(node) != self.owner,
+            Header::Current(node) => Some(node) != self.owner,
             _ => true,
         };
         Ok(Report { records: scanned.records, bytes: self.end, damage })
     }
 
     fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
-        let scanned = scan(&self.file, self.end, |_, l| l).map_err(|e| self.error("read", &e))?;
+        let scanned =
+            scan(&self.file, self.end, |_, l| l).map_err(|e| self.io_error("read", &e))?;
         let owner = self.owner.unwrap_or(NodeId([0; 32]));
-        create(path, &owner, self.commit, &scanned.replay.contents, |located: &Located| {
+        create(path, &owner, self.commit, &scanned.replay.contents, |located: &ValueLocation| {
             let mut bytes = vec![0; located.len];
             self.file.read_exact_at(&mut bytes, located.at)?;
             Ok(bytes.into())
@@ -387,14 +389,14 @@ impl Disk for Journal {
     }
 
     fn tidy(&mut self) -> Result<(), StoreError> {
-        let grown = self.end > self.rewritten_from && self.end / 2 > self.live.bytes();
-        let waits = self.rewrite_failed && self.end <= self.rewritten_from;
+        let grown = self.end > self.rewrite_threshold && self.end / 2 > self.live.bytes();
+        let waits = self.rewrite_failed && self.end <= self.rewrite_threshold;
         if self.failed.is_some() || waits || !(grown || self.damaged) {
             return Ok(());
         }
         let rewritten = self.rewrite();
         self.rewrite_failed = rewritten.is_err();
-        self.rewritten_from = match rewritten {
+        self.rewrite_threshold = match rewritten {
             Ok(()) => COMPACT_BYTES_MIN,
             Err(_) => self.end + COMPACT_BYTES_MIN,
         };
@@ -425,18 +427,18 @@ impl Disk for Journal {
         }
         // The label and `node.about` describe the previous owner.
         self.label = None;
-        let about = self.folder.path().join(about::NAME);
+        let about = self.folder.path().join(node_info::NAME);
         rebound
             .and_then(|()| files::remove(&about).map_err(|e| StoreError::io("remove", &about, &e)))
     }
 
     fn close(&mut self) -> Result<(), StoreError> {
         if self.failed.is_none() && !self.is_marked {
-            self.cut_off()?;
+            self.truncate_torn_tail()?;
             let before = self.commit;
             let mut out = Vec::new();
-            let place = Place { commit: before + 1, index: 0, last: true };
-            record::append(&mut out, self.end, place, &Subject::Mark, &[]);
+            let place = RecordPosition { commit: before + 1, index: 0, last: true };
+            record::append(&mut out, self.end, place, &RecordSubject::Mark, &[]);
             self.append(&out)?;
             self.is_marked = true;
             // `node.about` does not count the marker, so losing the marker does not look like a
@@ -448,10 +450,10 @@ impl Disk for Journal {
 }
 
 /// Reads the contents of a journal file that is no longer written to.
-pub(super) fn read(path: &Path) -> io::Result<Image> {
+pub(super) fn read(path: &Path) -> io::Result<RecoveredState> {
     let file = files::open(path, OpenOptions::new().read(true))?;
     let scanned = scan(&file, file.metadata()?.len(), |value, _| value.into())?;
-    Ok(image(scanned.replay.contents))
+    Ok(into_recovered_state(scanned.replay.contents))
 }
 
 /// Durably writes a new journal file. Each record is its own commit, so that damage to one does not
@@ -461,55 +463,55 @@ pub(super) fn create<V>(
     path: &Path,
     owner: &NodeId,
     before: u64,
-    contents: &Contents<V>,
+    contents: &JournalContents<V>,
     mut fetch: impl FnMut(&V) -> io::Result<Value>,
 ) -> Result<(), StoreError> {
     let mut attempt = || -> io::Result<()> {
         let mut options = OpenOptions::new();
         let file = files::open(path, options.write(true).create_new(true).mode(0o600))?;
         let mut out = BufWriter::new(&file);
-        out.write_all(&Header::bytes(owner))?;
+        out.write_all(&Header::encode(owner))?;
         let (mut at, mut commit) = (HEADER_LEN as u64, before);
-        let mut put = |subject: Subject, value: &[u8]| {
+        let mut put = |subject: RecordSubject, value: &[u8]| {
             let mut bytes = Vec::new();
             commit += 1;
-            let place = Place { commit, index: 0, last: true };
+            let place = RecordPosition { commit, index: 0, last: true };
             record::append(&mut bytes, at, place, &subject, value);
             at += bytes.len() as u64;
             out.write_all(&bytes)
         };
-        put(Subject::Owner(*owner), &[])?;
+        put(RecordSubject::Owner(*owner), &[])?;
         for (name, value) in &contents.meta {
-            put(Subject::Meta(name.clone()), &fetch(value)?)?;
+            put(RecordSubject::Meta(name.clone()), &fetch(value)?)?;
         }
         for (dot, value) in &contents.changes {
-            put(Subject::Put(*dot), &fetch(value)?)?;
+            put(RecordSubject::Put(*dot), &fetch(value)?)?;
         }
-        let floor = contents.floor(&mut fetch)?;
+        let floor = contents.watermark(&mut fetch)?;
         for (writer, seq) in contents.seen(&floor) {
-            put(Subject::Seen(writer, seq), &[])?;
+            put(RecordSubject::Seen(writer, seq), &[])?;
         }
         for (writer, tally) in contents.tallies(&floor) {
-            put(Subject::Tally(*writer), &fetch(tally)?)?;
+            put(RecordSubject::Tally(*writer), &fetch(tally)?)?;
         }
-        if floor != Floor::default() {
-            put(Subject::Floor, &floor.encode())?;
+        if floor != GcWatermark::default() {
+            put(RecordSubject::Floor, &floor.encode())?;
         }
-        for scar in contents.scars() {
-            put(scar, &[])?;
+        for damage_record in contents.damage_records() {
+            put(damage_record, &[])?;
         }
-        put(Subject::Mark, &[])?;
+        put(RecordSubject::Mark, &[])?;
         out.flush()?;
         file.sync_all()?;
-        files::sync_folder_of(path)
+        files::sync_parent_dir(path)
     };
     attempt().map_err(|e| StoreError::io("create", path, &e))
 }
 
 /// Converts replayed contents into the recovered state.
-pub(super) fn image(contents: Contents<Value>) -> Image {
-    let floor = contents.floor(|value| Ok(value.clone())).unwrap_or_default();
-    Image {
+pub(super) fn into_recovered_state(contents: JournalContents<Value>) -> RecoveredState {
+    let floor = contents.watermark(|value| Ok(value.clone())).unwrap_or_default();
+    RecoveredState {
         seen: contents.seen(&floor),
         tallies: contents.tallies(&floor).map(|(_, tally)| tally.clone()).collect(),
         floor,
@@ -522,7 +524,7 @@ pub(super) fn image(contents: Contents<Value>) -> Image {
 /// Renames a file and syncs its directory.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
     fs::rename(from, to)
-        .and_then(|()| files::sync_folder_of(to))
+        .and_then(|()| files::sync_parent_dir(to))
         .map_err(|e| StoreError::io("create", to, &e))
 }
 

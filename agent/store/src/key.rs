@@ -25,16 +25,16 @@ use super::{StoreError, files};
 pub(super) const NAME: &str = "node.key";
 
 /// The file name of a new key until the journal is rebound to its node.
-pub(super) const FRESH: &str = "node.key.new";
+pub(super) const PENDING_NAME: &str = "node.key.new";
 
 /// The temporary file name used while a new key is written.
 const PARTIAL: &str = "node.key.part";
 
 /// The file name of a replaced key; further ones are `node.key.old-2` and so on.
-const KEPT: &str = "node.key.old";
+const OLD_NAME: &str = "node.key.old";
 
 /// Maximum number of replaced keys that are kept.
-const KEPT_MAX: usize = 1000;
+const OLD_KEYS_MAX: usize = 1000;
 
 /// The result of reading a key file.
 #[derive(Debug)]
@@ -43,8 +43,8 @@ pub(super) enum KeyFile {
     /// The checksum is wrong, or the file is not a key.
     Damaged,
     /// The legacy format 1: one line of 64 hex digits.
-    Older,
-    Whole(Box<Keypair>),
+    Legacy,
+    Intact(Box<Keypair>),
 }
 
 impl KeyFile {
@@ -54,17 +54,17 @@ impl KeyFile {
         Ok(match bytes {
             None => Self::Missing,
             Some(bytes) => match parse(&bytes) {
-                Some(key) => Self::Whole(Box::new(key)),
-                None if is_older(&bytes) => Self::Older,
+                Some(key) => Self::Intact(Box::new(key)),
+                None if is_legacy_format(&bytes) => Self::Legacy,
                 None => Self::Damaged,
             },
         })
     }
 
     /// Returns the key if it is intact and belongs to `node`.
-    pub(super) fn of(&self, node: &NodeId) -> Option<&Keypair> {
+    pub(super) fn key_of(&self, node: &NodeId) -> Option<&Keypair> {
         match self {
-            Self::Whole(key) if key.node_id() == *node => Some(key),
+            Self::Intact(key) if key.node_id() == *node => Some(key),
             _ => None,
         }
     }
@@ -90,7 +90,7 @@ impl NewKey {
         let mut seed = [0; 32];
         SystemRandom::new().fill(&mut seed).map_err(|_| {
             let none = io::Error::other("the operating system gave no random bytes");
-            StoreError::io("create", &folder.join(FRESH), &none)
+            StoreError::io("create", &folder.join(PENDING_NAME), &none)
         })?;
         let key = Keypair::from_seed(seed);
         prepare(folder, &key)?;
@@ -115,56 +115,59 @@ impl NewKey {
 
 /// Writes a key beside the current one, for [`publish`] to rename.
 pub(super) fn prepare(folder: &Path, key: &Keypair) -> Result<(), StoreError> {
-    let path = folder.join(FRESH);
-    files::replace(&path, &folder.join(PARTIAL), text(key).as_bytes())
+    let path = folder.join(PENDING_NAME);
+    files::replace(&path, &folder.join(PARTIAL), serialize(key).as_bytes())
         .map_err(|e| StoreError::io("create", &path, &e))
 }
 
 /// Renames the new key to its final name. The previous key is kept permanently under another name.
 pub(super) fn publish(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
-    let (path, fresh) = (folder.join(NAME), folder.join(FRESH));
-    let kept = keep(folder)?;
+    let (path, fresh) = (folder.join(NAME), folder.join(PENDING_NAME));
+    let kept = archive_current(folder)?;
     fs::rename(&fresh, &path)
-        .and_then(|()| files::sync_folder_of(&path))
+        .and_then(|()| files::sync_parent_dir(&path))
         .map_err(|e| StoreError::io("create", &path, &e))?;
     Ok(kept)
 }
 
 /// Moves the key file, whatever its contents, to the first unused name for a replaced key.
-pub(super) fn keep(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
+pub(super) fn archive_current(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
     let path = folder.join(NAME);
     let fail = |e: io::Error| StoreError::io("keep", &path, &e);
-    if !files::is_there(&path).map_err(fail)? {
+    if !files::exists(&path).map_err(fail)? {
         return Ok(None);
     }
-    for number in 1..=KEPT_MAX {
+    for number in 1..=OLD_KEYS_MAX {
         let suffix = if number == 1 { String::new() } else { format!("-{number}") };
-        let kept = folder.join(format!("{KEPT}{suffix}"));
-        if !files::is_there(&kept).map_err(fail)? {
-            fs::rename(&path, &kept).and_then(|()| files::sync_folder_of(&kept)).map_err(fail)?;
+        let kept = folder.join(format!("{OLD_NAME}{suffix}"));
+        if !files::exists(&kept).map_err(fail)? {
+            fs::rename(&path, &kept).and_then(|()| files::sync_parent_dir(&kept)).map_err(fail)?;
             return Ok(Some(kept));
         }
     }
-    let full = io::Error::other(format!("{KEPT_MAX} old keys are kept beside it: remove some"));
+    let full = io::Error::other(format!("{OLD_KEYS_MAX} old keys are kept beside it: remove some"));
     Err(StoreError::io("replace", &path, &full))
 }
 
 /// Serializes a key in the key file format.
-pub(super) fn text(key: &Keypair) -> String {
+pub(super) fn serialize(key: &Keypair) -> String {
     let seed = HEXLOWER.encode(&key.seed());
     let node = key.node_id();
-    files::sealed(NAME, &format!("peerage node key, format {FORMAT}\nseed {seed}\nnode {node}\n"))
+    files::with_checksum(
+        NAME,
+        &format!("peerage node key, format {FORMAT}\nseed {seed}\nnode {node}\n"),
+    )
 }
 
 /// Parses a key file, or returns `None` if its checksum is wrong.
 pub(super) fn parse(bytes: &[u8]) -> Option<Keypair> {
-    let text = files::opened(NAME, bytes)?;
+    let text = files::verify_checksum(NAME, bytes)?;
     let seed = text.lines().find_map(|line| line.strip_prefix("seed "))?;
     let seed = HEXLOWER.decode(seed.as_bytes()).ok()?.try_into().ok()?;
     Some(Keypair::from_seed(seed))
 }
 
-fn is_older(bytes: &[u8]) -> bool {
+fn is_legacy_format(bytes: &[u8]) -> bool {
     let text = bytes.trim_ascii();
     text.len() == 64 && text.iter().all(u8::is_ascii_hexdigit)
 }
@@ -177,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_ours_alone_and_not_in_its_place_before_it_is_put_there() {
+    fn new_key_is_private_and_inactive_until_published() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         fs::write(dir.path().join(PARTIAL), "half").unwrap();
@@ -186,14 +189,14 @@ mod tests {
         let (key, kept) = made.publish().unwrap();
         assert_eq!(kept, None);
         let found = KeyFile::read(&dir.path().join(NAME)).unwrap();
-        assert_eq!(found.of(&key.node_id()).unwrap().seed(), key.seed());
+        assert_eq!(found.key_of(&key.node_id()).unwrap().seed(), key.seed());
         assert_eq!(fs::metadata(dir.path().join(NAME)).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "the lock and the key");
     }
 
     /// A second identity change must not overwrite the only copy of the first key.
     #[test]
-    fn every_key_that_is_replaced_is_kept_beside_the_new_one() {
+    fn every_replaced_key_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let (mut key, _) = NewKey::prepare(folder.path()).unwrap().publish().unwrap();
@@ -206,19 +209,19 @@ mod tests {
         }
         for (path, key) in &kept {
             let found = KeyFile::read(path).unwrap();
-            assert!(found.of(&key.node_id()).is_some(), "{}", path.display());
+            assert!(found.key_of(&key.node_id()).is_some(), "{}", path.display());
         }
     }
 
     /// A bit flip in the file must not yield a different identity.
     #[test]
-    fn no_flipped_bit_and_no_cut_makes_another_key() {
+    fn bit_flips_and_truncation_never_yield_another_key() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         NewKey::prepare(folder.path()).unwrap().publish().unwrap();
         let path = dir.path().join(NAME);
         let whole = fs::read(&path).unwrap();
-        let is_damaged = |bytes: &[u8]| parse(bytes).is_none() && !is_older(bytes);
+        let is_damaged = |bytes: &[u8]| parse(bytes).is_none() && !is_legacy_format(bytes);
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -226,6 +229,6 @@ mod tests {
         }
         assert!((0..whole.len()).all(|len| is_damaged(&whole[..len])));
         fs::write(&path, format!("{}\n", "ab".repeat(32))).unwrap();
-        assert!(matches!(KeyFile::read(&path).unwrap(), KeyFile::Older));
+        assert!(matches!(KeyFile::read(&path).unwrap(), KeyFile::Legacy));
     }
 }

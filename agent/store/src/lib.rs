@@ -11,23 +11,23 @@
 //! failure tears the last batch within a large value. An agent that holds everything in memory
 //! needs only an ordered log on disk, not an index.
 
-mod about;
 mod archive;
 mod backup;
+mod data_dir;
 mod error;
 mod files;
 mod folder;
 mod header;
-mod home;
-mod image;
 mod journal;
 mod key;
-mod live;
+mod live_bytes;
 mod memory;
+mod node_info;
+mod owner;
 mod record;
 mod replay;
 mod scan;
-mod whose;
+mod snapshot;
 mod writer;
 
 #[cfg(test)]
@@ -42,20 +42,20 @@ use std::path::Path;
 use peerage_crdt::StoreOp;
 use peerage_types::id::NodeId;
 
-pub use about::{About, Label};
 pub use archive::BACKUPS_MAX;
 pub use backup::{
-    Backup, Unreadable, forget_received, keep_received, receive, received, strip_received,
+    Backup, BackupReadError, forget_received, keep_received, receive, received_dir, strip_received,
 };
+pub use data_dir::{ArchivedNodeData, DataDir};
 pub use error::{Failure, StoreError};
 pub use folder::Folder;
-pub use home::{Home, SetAside};
-pub use image::{Damage, Image, Report};
 pub use journal::Journal;
 pub use key::NewKey;
 pub use memory::MemoryDisk;
+pub use node_info::{Label, NodeInfoFile};
+pub use owner::RecoveredCluster;
 pub use record::{META_NAME_BYTES_MAX, VALUE_BYTES_MAX};
-pub use whose::Trace;
+pub use snapshot::{Damage, RecoveredState, Report};
 pub use writer::{DiskOwner, GROUP_BYTES_MAX, Health, Store};
 
 /// One write operation within a commit.
@@ -88,7 +88,7 @@ pub trait Disk: Send + 'static {
     /// # Errors
     /// [`StoreError`] if the disk cannot be read. Damaged records are not an error: they are
     /// omitted from the result and reported in it.
-    fn load(&mut self) -> Result<Image, StoreError>;
+    fn load(&mut self) -> Result<RecoveredState, StoreError>;
 
     /// Makes the writes durable, atomically and in order. An empty commit does no I/O.
     ///

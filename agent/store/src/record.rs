@@ -67,7 +67,7 @@ pub(super) enum Kind {
 
 /// A record's commit number and position within that commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RecordPosition {
     pub(super) commit: u64,
     pub(super) index: u32,
     pub(super) last: bool,
@@ -75,7 +75,7 @@ pub(super) struct Place {
 
 /// A record's kind and key, without its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Subject {
+pub(super) enum RecordSubject {
     Put(Dot),
     Forget(Dot),
     Seen(Writer, u64),
@@ -94,16 +94,16 @@ pub(super) enum Subject {
 
 /// A record header with a valid checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Head {
-    pub(super) place: Place,
-    pub(super) subject: Subject,
+pub(super) struct RecordHeader {
+    pub(super) position: RecordPosition,
+    pub(super) subject: RecordSubject,
     /// The length of the header and key, in bytes.
     pub(super) len: usize,
     pub(super) value_len: usize,
     value_sum: [u8; 8],
 }
 
-impl Head {
+impl RecordHeader {
     /// Parses the record header at the start of `bytes`, whose file offset is `at`. Returns `None`
     /// if it is not intact.
     pub(super) fn parse(bytes: &[u8], at: u64) -> Option<Self> {
@@ -112,20 +112,20 @@ impl Head {
         let key_len = usize::from(u16::from_be_bytes([fixed[6], fixed[7]]));
         let value_len = u32::from_be_bytes(array(&fixed[..4])) as usize;
         // Run the cheap checks first: after damage, this is called at every byte offset.
-        if last > 1 || value_len > VALUE_BYTES_MAX || !kind.fits(key_len) {
+        if last > 1 || value_len > VALUE_BYTES_MAX || !kind.is_valid_key_len(key_len) {
             return None;
         }
         let key = bytes.get(HEAD_LEN..HEAD_LEN + key_len)?;
-        if head_sum(at, &fixed[..28], key) != fixed[28..] {
+        if header_checksum(at, &fixed[..28], key) != fixed[28..] {
             return None;
         }
         Some(Self {
-            place: Place {
+            position: RecordPosition {
                 commit: u64::from_be_bytes(array(&fixed[8..16])),
                 index: u32::from_be_bytes(array(&fixed[16..20])),
                 last: last == 1,
             },
-            subject: Subject::parse(kind, key)?,
+            subject: RecordSubject::parse(kind, key)?,
             len: HEAD_LEN + key_len,
             value_len,
             value_sum: array(&fixed[20..28]),
@@ -134,7 +134,7 @@ impl Head {
 
     /// Returns whether `value` matches the value checksum.
     pub(super) fn matches(&self, value: &[u8]) -> bool {
-        sum(value) == self.value_sum
+        checksum(value) == self.value_sum
     }
 }
 
@@ -159,7 +159,7 @@ impl Kind {
         })
     }
 
-    fn fits(self, key_len: usize) -> bool {
+    fn is_valid_key_len(self, key_len: usize) -> bool {
         match self {
             Self::Put | Self::Forget | Self::Seen => key_len == DOT_LEN,
             Self::Meta | Self::MetaDelete | Self::Lost => key_len <= META_NAME_BYTES_MAX,
@@ -171,13 +171,13 @@ impl Kind {
     }
 }
 
-impl Subject {
+impl RecordSubject {
     fn parse(kind: Kind, key: &[u8]) -> Option<Self> {
         Some(match kind {
-            Kind::Put => Self::Put(dot(key)),
-            Kind::Forget => Self::Forget(dot(key)),
+            Kind::Put => Self::Put(parse_dot(key)),
+            Kind::Forget => Self::Forget(parse_dot(key)),
             Kind::Seen => {
-                let Dot { writer, seq } = dot(key);
+                let Dot { writer, seq } = parse_dot(key);
                 Self::Seen(writer, seq)
             }
             Kind::Meta => Self::Meta(String::from_utf8(key.to_vec()).ok()?),
@@ -190,7 +190,7 @@ impl Subject {
             Kind::Mended => Self::Mended,
             Kind::Floor => Self::Floor,
             Kind::Cut => Self::Cut,
-            Kind::Tally => Self::Tally(writer(key)),
+            Kind::Tally => Self::Tally(parse_writer(key)),
         })
     }
 
@@ -215,30 +215,36 @@ impl Subject {
 }
 
 /// Converts a write into a record's subject and value.
-pub(super) fn parts(write: &Write) -> Result<(Subject, Cow<'_, [u8]>), StoreError> {
+pub(super) fn subject_and_value(
+    write: &Write,
+) -> Result<(RecordSubject, Cow<'_, [u8]>), StoreError> {
     let nothing: &[u8] = &[];
     let (subject, value): (_, Cow<'_, [u8]>) = match write {
-        Write::Replica(StoreOp::Put(change)) => (Subject::Put(change.dot), change.encoded().into()),
-        Write::Replica(StoreOp::Forget(dot)) => (Subject::Forget(*dot), nothing.into()),
+        Write::Replica(StoreOp::Put(change)) => {
+            (RecordSubject::Put(change.dot), change.encoded().into())
+        }
+        Write::Replica(StoreOp::Forget(dot)) => (RecordSubject::Forget(*dot), nothing.into()),
         Write::Replica(StoreOp::Seen(writer, seq)) => {
-            (Subject::Seen(*writer, *seq), nothing.into())
+            (RecordSubject::Seen(*writer, *seq), nothing.into())
         }
         Write::Replica(StoreOp::Tally(tally)) => {
-            (Subject::Tally(tally.dot.writer), tally.encode().into())
+            (RecordSubject::Tally(tally.dot.writer), tally.encode().into())
         }
-        Write::Replica(StoreOp::Floor(floor)) => (Subject::Floor, floor.encode().into()),
-        Write::Replica(StoreOp::Cut(cut)) => (Subject::Cut, cut.encode().into()),
-        Write::Meta { name, value } => (Subject::Meta((*name).to_owned()), value.into()),
-        Write::MetaDelete { name } => (Subject::MetaDelete((*name).to_owned()), nothing.into()),
-        Write::ClearReplica => (Subject::ClearReplica, nothing.into()),
-        Write::Mended => (Subject::Mended, nothing.into()),
+        Write::Replica(StoreOp::Floor(floor)) => (RecordSubject::Floor, floor.encode().into()),
+        Write::Replica(StoreOp::Cut(cut)) => (RecordSubject::Cut, cut.encode().into()),
+        Write::Meta { name, value } => (RecordSubject::Meta((*name).to_owned()), value.into()),
+        Write::MetaDelete { name } => {
+            (RecordSubject::MetaDelete((*name).to_owned()), nothing.into())
+        }
+        Write::ClearReplica => (RecordSubject::ClearReplica, nothing.into()),
+        Write::Mended => (RecordSubject::Mended, nothing.into()),
     };
     let bounded = |what, found, bound| match found > bound {
         true => Err(StoreError::TooLarge { what, found, bound }),
         false => Ok(()),
     };
     bounded("a value", value.len(), VALUE_BYTES_MAX)?;
-    if let Subject::Meta(name) | Subject::MetaDelete(name) = &subject {
+    if let RecordSubject::Meta(name) | RecordSubject::MetaDelete(name) = &subject {
         bounded("a name", name.len(), META_NAME_BYTES_MAX)?;
     }
     Ok((subject, value))
@@ -251,17 +257,23 @@ const SIGNED_TOGETHER_BYTES_MAX: usize = 192;
 ///
 /// # Errors
 /// [`StoreError`] if the write exceeds a record's limits.
-pub(super) fn size(write: &Write) -> Result<usize, StoreError> {
+pub(super) fn estimate_size(write: &Write) -> Result<usize, StoreError> {
     let value = match write {
         // A change is always within the value size limit.
         Write::Replica(StoreOp::Put(change)) => change.size_bytes() + SIGNED_TOGETHER_BYTES_MAX,
-        _ => parts(write)?.1.len(),
+        _ => subject_and_value(write)?.1.len(),
     };
     Ok(HEAD_AND_KEY_MAX + value)
 }
 
 /// Appends a record to `out`, whose first byte will be at file offset `base`.
-pub(super) fn append(out: &mut Vec<u8>, base: u64, place: Place, subject: &Subject, value: &[u8]) {
+pub(super) fn append(
+    out: &mut Vec<u8>,
+    base: u64,
+    position: RecordPosition,
+    subject: &RecordSubject,
+    value: &[u8],
+) {
     let at = base + out.len() as u64;
     let (kind, key) = subject.kind_and_key();
     let start = out.len();
@@ -269,12 +281,12 @@ pub(super) fn append(out: &mut Vec<u8>, base: u64, place: Place, subject: &Subje
     let key_len = u16::try_from(key.len()).expect("a key is bounded by META_NAME_BYTES_MAX");
     out.extend_from_slice(&value_len.to_be_bytes());
     out.push(kind as u8);
-    out.push(u8::from(place.last));
+    out.push(u8::from(position.last));
     out.extend_from_slice(&key_len.to_be_bytes());
-    out.extend_from_slice(&place.commit.to_be_bytes());
-    out.extend_from_slice(&place.index.to_be_bytes());
-    out.extend_from_slice(&sum(value));
-    let head = head_sum(at, &out[start..], &key);
+    out.extend_from_slice(&position.commit.to_be_bytes());
+    out.extend_from_slice(&position.index.to_be_bytes());
+    out.extend_from_slice(&checksum(value));
+    let head = header_checksum(at, &out[start..], &key);
     out.extend_from_slice(&head);
     out.extend_from_slice(&key);
     out.extend_from_slice(value);
@@ -283,12 +295,12 @@ pub(super) fn append(out: &mut Vec<u8>, base: u64, place: Place, subject: &Subje
 /// The owned bytes of a change or metadata value.
 pub(super) type Value = Arc<[u8]>;
 
-fn head_sum(at: u64, fixed: &[u8], key: &[u8]) -> [u8; 8] {
+fn header_checksum(at: u64, fixed: &[u8], key: &[u8]) -> [u8; 8] {
     // Covering the format version keeps a record of one format from parsing as another.
     array(&sha256(&[&FORMAT.to_be_bytes(), &at.to_be_bytes(), fixed, key])[..8])
 }
 
-fn sum(bytes: &[u8]) -> [u8; 8] {
+fn checksum(bytes: &[u8]) -> [u8; 8] {
     array(&sha256(&[bytes])[..8])
 }
 
@@ -296,7 +308,7 @@ fn writer_key(writer: Writer) -> Vec<u8> {
     [&writer.node.0[..], &writer.incarnation.to_be_bytes()].concat()
 }
 
-fn writer(key: &[u8]) -> Writer {
+fn parse_writer(key: &[u8]) -> Writer {
     let incarnation = u64::from_be_bytes(array(&key[32..WRITER_LEN]));
     Writer { node: NodeId(array(&key[..32])), incarnation }
 }
@@ -305,8 +317,8 @@ fn dot_key(writer: Writer, seq: u64) -> Vec<u8> {
     [&writer_key(writer)[..], &seq.to_be_bytes()].concat()
 }
 
-fn dot(key: &[u8]) -> Dot {
-    Dot { writer: writer(key), seq: u64::from_be_bytes(array(&key[WRITER_LEN..DOT_LEN])) }
+fn parse_dot(key: &[u8]) -> Dot {
+    Dot { writer: parse_writer(key), seq: u64::from_be_bytes(array(&key[WRITER_LEN..DOT_LEN])) }
 }
 
 fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
@@ -320,20 +332,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_one_only_where_it_was_written() {
-        let place = Place { commit: 3, index: 1, last: true };
+    fn record_parses_only_at_its_own_offset() {
+        let position = RecordPosition { commit: 3, index: 1, last: true };
         let mut out = Vec::new();
-        append(&mut out, 100, place, &Subject::Meta("boot".into()), b"7");
-        let head = Head::parse(&out, 100).unwrap();
-        assert_eq!((head.place, &head.subject), (place, &Subject::Meta("boot".into())));
+        append(&mut out, 100, position, &RecordSubject::Meta("boot".into()), b"7");
+        let head = RecordHeader::parse(&out, 100).unwrap();
+        assert_eq!((head.position, &head.subject), (position, &RecordSubject::Meta("boot".into())));
         assert!(head.matches(&out[head.len..]) && !head.matches(b"8"));
-        assert_eq!(Head::parse(&out, 101), None);
+        assert_eq!(RecordHeader::parse(&out, 101), None);
     }
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_no_head(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
-            prop_assert_eq!(Head::parse(&bytes, 0), None);
+        fn arbitrary_bytes_do_not_parse_as_header(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
+            prop_assert_eq!(RecordHeader::parse(&bytes, 0), None);
         }
     }
 }

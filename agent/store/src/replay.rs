@@ -9,15 +9,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use peerage_crdt::{Agreed, Dot, Floor, Writer};
+use peerage_crdt::{Dot, GcCertificate, GcWatermark, Writer};
 use peerage_types::id::NodeId;
 
 use super::Damage;
-use super::record::{Head, Subject, Value};
+use super::record::{RecordHeader, RecordSubject, Value};
 
 /// The replayed state, with changes and metadata values represented as `V`.
 #[derive(Debug, Clone)]
-pub(super) struct Contents<V> {
+pub(super) struct JournalContents<V> {
     pub(super) changes: BTreeMap<Dot, V>,
     pub(super) meta: BTreeMap<String, V>,
     /// The node that owns the journal.
@@ -30,14 +30,14 @@ pub(super) struct Contents<V> {
     /// The last full GC watermark record.
     floor: Option<V>,
     /// The GC rounds recorded since then.
-    cuts: Vec<V>,
+    gc_rounds: Vec<V>,
     lost_floor: bool,
     lost_changes: BTreeSet<Dot>,
     lost_meta: BTreeSet<String>,
     unnamed: usize,
 }
 
-impl<V> Default for Contents<V> {
+impl<V> Default for JournalContents<V> {
     fn default() -> Self {
         Self {
             changes: BTreeMap::new(),
@@ -47,7 +47,7 @@ impl<V> Default for Contents<V> {
             seen: BTreeMap::new(),
             tallies: BTreeMap::new(),
             floor: None,
-            cuts: Vec::new(),
+            gc_rounds: Vec::new(),
             lost_floor: false,
             lost_changes: BTreeSet::new(),
             lost_meta: BTreeSet::new(),
@@ -56,65 +56,65 @@ impl<V> Default for Contents<V> {
     }
 }
 
-impl<V> Contents<V> {
+impl<V> JournalContents<V> {
     /// Applies one record. `value` is `None` if its checksum is wrong.
-    pub(super) fn apply(&mut self, subject: Subject, value: Option<V>) {
+    pub(super) fn apply(&mut self, subject: RecordSubject, value: Option<V>) {
         match (subject, value) {
-            (Subject::Put(dot), Some(value)) => {
+            (RecordSubject::Put(dot), Some(value)) => {
                 self.lost_changes.remove(&dot);
                 self.changes.insert(dot, value);
             }
-            (Subject::Put(dot), None) => {
+            (RecordSubject::Put(dot), None) => {
                 self.changes.remove(&dot);
                 self.lost_changes.insert(dot);
             }
-            (Subject::Forget(dot), _) => {
+            (RecordSubject::Forget(dot), _) => {
                 self.changes.remove(&dot);
                 self.lost_changes.remove(&dot);
             }
-            (Subject::Seen(writer, seq), _) => {
+            (RecordSubject::Seen(writer, seq), _) => {
                 self.seen.insert(writer, seq);
             }
-            (Subject::Meta(name), Some(value)) => {
+            (RecordSubject::Meta(name), Some(value)) => {
                 self.lost_meta.remove(&name);
                 self.meta.insert(name, value);
             }
-            (Subject::Meta(name), None) => {
+            (RecordSubject::Meta(name), None) => {
                 self.meta.remove(&name);
                 self.lost_meta.insert(name);
             }
-            (Subject::MetaDelete(name), _) => {
+            (RecordSubject::MetaDelete(name), _) => {
                 self.meta.remove(&name);
                 self.lost_meta.remove(&name);
             }
-            (Subject::ClearReplica, _) => {
+            (RecordSubject::ClearReplica, _) => {
                 self.changes.clear();
                 self.seen.clear();
                 self.tallies.clear();
                 self.lost_changes.clear();
-                self.drop_floor();
+                self.clear_watermark();
             }
-            (Subject::Floor, Some(value)) => {
-                self.drop_floor();
+            (RecordSubject::Floor, Some(value)) => {
+                self.clear_watermark();
                 self.floor = Some(value);
             }
-            (Subject::Cut, Some(value)) => self.cuts.push(value),
-            (Subject::Floor | Subject::Cut, None) => self.lost_floor = true,
+            (RecordSubject::Cut, Some(value)) => self.gc_rounds.push(value),
+            (RecordSubject::Floor | RecordSubject::Cut, None) => self.lost_floor = true,
             // Losing a signed head is harmless: peers just trust less of what this node claims to
             // have seen.
-            (Subject::Tally(writer), Some(value)) => drop(self.tallies.insert(writer, value)),
-            (Subject::Tally(writer), None) => drop(self.tallies.remove(&writer)),
-            (Subject::Mark, _) => self.marked = true,
-            (Subject::Owner(node), _) => self.owner = Some(node),
-            (Subject::Lost(name), _) => {
+            (RecordSubject::Tally(writer), Some(value)) => drop(self.tallies.insert(writer, value)),
+            (RecordSubject::Tally(writer), None) => drop(self.tallies.remove(&writer)),
+            (RecordSubject::Mark, _) => self.marked = true,
+            (RecordSubject::Owner(node), _) => self.owner = Some(node),
+            (RecordSubject::Lost(name), _) => {
                 self.meta.remove(&name);
                 self.lost_meta.insert(name);
             }
-            (Subject::Gap, _) => self.unnamed += 1,
-            (Subject::Mended, _) => {
+            (RecordSubject::Gap, _) => self.unnamed += 1,
+            (RecordSubject::Mended, _) => {
                 self.seen = self.seen_before_damage().into_iter().collect();
-                if !self.has_floor() {
-                    self.drop_floor();
+                if !self.is_watermark_valid() {
+                    self.clear_watermark();
                 }
                 self.lost_changes.clear();
                 self.lost_meta.clear();
@@ -127,56 +127,56 @@ impl<V> Contents<V> {
     /// Returns the records that carry known damage into a new file, so that lost metadata and gaps
     /// stay reported until repaired. A lost change needs none, since the version vector excludes
     /// it.
-    pub(super) fn scars(&self) -> impl Iterator<Item = Subject> {
-        let lost = self.lost_meta.iter().cloned().map(Subject::Lost);
-        lost.chain((self.unnamed > 0).then_some(Subject::Gap))
+    pub(super) fn damage_records(&self) -> impl Iterator<Item = RecordSubject> {
+        let lost = self.lost_meta.iter().cloned().map(RecordSubject::Lost);
+        lost.chain((self.unnamed > 0).then_some(RecordSubject::Gap))
     }
 
-    fn drop_floor(&mut self) {
+    fn clear_watermark(&mut self) {
         (self.floor, self.lost_floor) = (None, false);
-        self.cuts.clear();
+        self.gc_rounds.clear();
     }
 
     /// Returns whether the GC watermark is valid, meaning that neither it nor any change is lost.
-    fn has_floor(&self) -> bool {
+    fn is_watermark_valid(&self) -> bool {
         !self.lost_floor && self.lost_changes.is_empty() && self.unnamed == 0
     }
 
     /// Returns the last full GC watermark record.
-    pub(super) fn whole_floor(&self) -> Option<&V> {
+    pub(super) fn watermark_record(&self) -> Option<&V> {
         self.floor.as_ref()
     }
 
     /// Returns the GC watermark. It is empty if a change was lost, since this disk then lacks data
     /// that the members assume it has.
-    pub(super) fn floor(
+    pub(super) fn watermark(
         &self,
         mut fetch: impl FnMut(&V) -> io::Result<Value>,
-    ) -> io::Result<Floor> {
-        let mut floor = Floor::default();
-        if !self.has_floor() {
+    ) -> io::Result<GcWatermark> {
+        let mut floor = GcWatermark::default();
+        if !self.is_watermark_valid() {
             return Ok(floor);
         }
         let unreadable = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         if let Some(whole) = &self.floor {
-            floor = Floor::decode(&fetch(whole)?).map_err(unreadable)?;
+            floor = GcWatermark::decode(&fetch(whole)?).map_err(unreadable)?;
         }
-        for cut in &self.cuts {
-            floor.add(&Agreed::decode(&fetch(cut)?).map_err(unreadable)?);
+        for cut in &self.gc_rounds {
+            floor.add(&GcCertificate::decode(&fetch(cut)?).map_err(unreadable)?);
         }
         Ok(floor)
     }
 
     /// Returns the version vector of the writers that `floor` has not closed, each capped before
     /// its first lost change. Empty if there is unidentified damage.
-    pub(super) fn seen(&self, floor: &Floor) -> Vec<(Writer, u64)> {
+    pub(super) fn seen(&self, floor: &GcWatermark) -> Vec<(Writer, u64)> {
         let mut seen = self.seen_before_damage();
         seen.retain(|(writer, _)| !floor.has_closed(writer));
         seen
     }
 
     /// Returns the signed heads of the writers that `floor` has not closed.
-    pub(super) fn tallies(&self, floor: &Floor) -> impl Iterator<Item = (&Writer, &V)> {
+    pub(super) fn tallies(&self, floor: &GcWatermark) -> impl Iterator<Item = (&Writer, &V)> {
         self.tallies.iter().filter(|(writer, _)| !floor.has_closed(writer))
     }
 
@@ -207,22 +207,22 @@ impl<V> Contents<V> {
 /// Consumes a file's records in order, and separates valid commits from a torn tail.
 #[derive(Debug)]
 pub(super) struct Replay<V> {
-    pub(super) contents: Contents<V>,
+    pub(super) contents: JournalContents<V>,
     /// The end offset of the valid commits. Anything after it is a torn commit.
     pub(super) end: u64,
     /// The number of the last valid commit.
     pub(super) commit: u64,
     /// The commit whose records are being read. An incomplete commit stays here until a later
     /// commit shows that it had been acknowledged.
-    open: Option<Open<V>>,
+    open: Option<OpenCommit<V>>,
     /// Whether there are unreadable bytes between the last complete commit and the next record.
     gap: bool,
 }
 
 #[derive(Debug)]
-struct Open<V> {
+struct OpenCommit<V> {
     commit: u64,
-    records: Vec<(Subject, Option<V>)>,
+    records: Vec<(RecordSubject, Option<V>)>,
     whole: bool,
     closed: bool,
     gaps: usize,
@@ -232,14 +232,14 @@ struct Open<V> {
 impl<V> Replay<V> {
     /// Starts a replay at offset `start`, after the file header.
     pub(super) fn new(start: u64) -> Self {
-        Self { contents: Contents::default(), end: start, commit: 0, open: None, gap: false }
+        Self { contents: JournalContents::default(), end: start, commit: 0, open: None, gap: false }
     }
 
     /// Handles the next record, which spans the offsets `at` to `end`.
-    pub(super) fn record(&mut self, at: u64, end: u64, head: Head, value: Option<V>) {
-        let place = head.place;
+    pub(super) fn on_record(&mut self, at: u64, end: u64, head: RecordHeader, value: Option<V>) {
+        let place = head.position;
         if self.open.as_ref().is_some_and(|open| open.commit != place.commit) {
-            self.settle();
+            self.apply_open_commit();
         }
         let open = self.open.get_or_insert_with(|| {
             let whole = place.index == 0;
@@ -250,19 +250,26 @@ impl<V> Replay<V> {
             }
             let gaps = usize::from(self.gap && !whole);
             self.gap = false;
-            Open { commit: place.commit, records: Vec::new(), whole, closed: false, gaps, end }
+            OpenCommit {
+                commit: place.commit,
+                records: Vec::new(),
+                whole,
+                closed: false,
+                gaps,
+                end,
+            }
         });
         open.whole &= value.is_some() && place.index as usize == open.records.len();
         open.closed = place.last;
         open.end = end;
         open.records.push((head.subject, value));
         if open.whole && open.closed {
-            self.settle();
+            self.apply_open_commit();
         }
     }
 
     /// Handles a region that contains no valid record.
-    pub(super) fn gap(&mut self) {
+    pub(super) fn on_gap(&mut self) {
         match &mut self.open {
             Some(open) => {
                 open.whole = false;
@@ -273,7 +280,7 @@ impl<V> Replay<V> {
     }
 
     /// Applies the readable records of the open commit.
-    fn settle(&mut self) {
+    fn apply_open_commit(&mut self) {
         let Some(open) = self.open.take() else { return };
         for (subject, value) in open.records {
             self.contents.apply(subject, value);

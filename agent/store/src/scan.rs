@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use super::header::HEADER_LEN;
-use super::record::{HEAD_AND_KEY_MAX, Head};
+use super::record::{HEAD_AND_KEY_MAX, RecordHeader};
 use super::replay::Replay;
 
 /// Size of the read buffer, in bytes: large enough for sequential throughput, yet small relative to
@@ -14,14 +14,14 @@ const WINDOW_BYTES: usize = 256 * 1024;
 
 /// The offset and length of a value in the file.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Located {
+pub(super) struct ValueLocation {
     pub(super) at: u64,
     pub(super) len: usize,
 }
 
 /// The result of a scan.
 #[derive(Debug)]
-pub(super) struct Scanned<V> {
+pub(super) struct JournalScan<V> {
     pub(super) replay: Replay<V>,
     pub(super) records: u64,
 }
@@ -30,27 +30,27 @@ pub(super) struct Scanned<V> {
 pub(super) fn scan<V>(
     file: &File,
     len: u64,
-    mut keep: impl FnMut(&[u8], Located) -> V,
-) -> io::Result<Scanned<V>> {
+    mut keep: impl FnMut(&[u8], ValueLocation) -> V,
+) -> io::Result<JournalScan<V>> {
     let start = HEADER_LEN as u64;
-    let mut scanned = Scanned { replay: Replay::new(start), records: 0 };
+    let mut scanned = JournalScan { replay: Replay::new(start), records: 0 };
     let mut window = Window { file, len, at: start, bytes: Vec::new() };
     let mut at = start;
     while at < len {
-        let Some(head) = Head::parse(window.bytes(at, HEAD_AND_KEY_MAX)?, at) else {
-            scanned.replay.gap();
+        let Some(head) = RecordHeader::parse(window.bytes(at, HEAD_AND_KEY_MAX)?, at) else {
+            scanned.replay.on_gap();
             at = next_head(&mut window, at + 1)?;
             continue;
         };
         let value_at = at + head.len as u64;
-        let located = Located { at: value_at, len: head.value_len };
+        let located = ValueLocation { at: value_at, len: head.value_len };
         let bytes = window.bytes(value_at, head.value_len)?;
         let value = head.matches(bytes).then(|| keep(bytes, located));
         let end = len.min(value_at + head.value_len as u64);
         // The header checksum is valid, so the length is correct and the next record follows the
         // value, even a damaged one.
         scanned.records += 1;
-        scanned.replay.record(at, end, head, value);
+        scanned.replay.on_record(at, end, head, value);
         at = end;
     }
     Ok(scanned)
@@ -59,7 +59,7 @@ pub(super) fn scan<V>(
 /// Returns the offset of the next record header at or after `at`, or the end of the file.
 fn next_head(window: &mut Window<'_>, mut at: u64) -> io::Result<u64> {
     while at < window.len {
-        if Head::parse(window.bytes(at, HEAD_AND_KEY_MAX)?, at).is_some() {
+        if RecordHeader::parse(window.bytes(at, HEAD_AND_KEY_MAX)?, at).is_some() {
             break;
         }
         at += 1;

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock, Mutex, mpsc};
 use std::time::Duration;
 
-use peerage_crdt::floor::Closing;
+use peerage_crdt::gc_watermark::ClosedWriter;
 use peerage_crdt::{
-    Actor, Agreed, Change, Cut, Dot, Edit, Floor, Limits, Replica, SignedChange, StoreOp, Tally,
-    Vector, Writer,
+    Actor, Change, Dot, Edit, GcCertificate, GcProposal, GcWatermark, Limits, Replica,
+    SignedChange, SignedHead, StoreOp, VersionVector, Writer,
 };
 use peerage_types::codec;
 use peerage_types::id::{DataCenterId, NodeId};
@@ -22,14 +22,15 @@ use serde_bytes::{ByteArray, ByteBuf};
 use super::header::Header;
 use super::journal::COMPACT_BYTES_MIN;
 use super::{
-    Damage, Disk, Failure, Folder, Home, Image, Journal, MemoryDisk, Report, Store, StoreError,
+    Damage, DataDir, Disk, Failure, Folder, Journal, MemoryDisk, RecoveredState, Report, Store,
+    StoreError,
 };
 use super::{VALUE_BYTES_MAX, Write};
 
 // ---- Every disk.
 
 #[test]
-fn what_was_committed_is_there_after_a_crash() {
+fn committed_data_survives_a_crash() {
     on_each_disk(|reopen| {
         let mut disk = reopen();
         disk.commit(&[change(2, 1), change(1, 2), change(1, 1), seen(1, 2)]).unwrap();
@@ -46,7 +47,7 @@ fn what_was_committed_is_there_after_a_crash() {
 }
 
 #[test]
-fn the_writes_of_one_commit_take_effect_in_their_order() {
+fn writes_in_a_commit_apply_in_order() {
     on_each_disk(|reopen| {
         let mut disk = reopen();
         disk.commit(&[change(1, 1), forget(1, 1), forget(1, 2), change(1, 2)]).unwrap();
@@ -59,26 +60,29 @@ fn the_writes_of_one_commit_take_effect_in_their_order() {
 }
 
 #[test]
-fn what_the_members_agreed_on_is_there_after_a_crash() {
+fn gc_watermark_survives_a_crash() {
     on_each_disk(|reopen| {
         let mut disk = reopen();
         disk.commit(&[change(9, 4), seen(9, 2), seen(1, 1)]).unwrap();
-        let agreed = |after| Write::Replica(StoreOp::Cut(Arc::new(cut(after))));
+        let agreed = |after| Write::Replica(StoreOp::Cut(Arc::new(gc_round(after))));
         disk.commit(&[agreed(0)]).unwrap();
         disk.compact().unwrap();
         disk.commit(&[agreed(1)]).unwrap();
         drop(disk);
         let image = reopen().load().unwrap();
-        assert_eq!(image.floor, Floor::default().with(&cut(0)).with(&cut(1)));
+        assert_eq!(
+            image.floor,
+            GcWatermark::default().with_round(&gc_round(0)).with_round(&gc_round(1))
+        );
         assert_eq!(image.seen, vec![(writer(1), 1)], "a closed writer needs no number");
         let mut disk = reopen();
         disk.commit(&[Write::ClearReplica]).unwrap();
-        assert_eq!(disk.load().unwrap().floor, Floor::default());
+        assert_eq!(disk.load().unwrap().floor, GcWatermark::default());
     });
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_leaves_nothing() {
+fn oversized_commit_is_rejected_atomically() {
     on_each_disk(|reopen| {
         let mut disk = reopen();
         let large = Write::Meta { name: "a", value: vec![0; VALUE_BYTES_MAX + 1] };
@@ -93,7 +97,7 @@ fn what_is_too_large_is_refused_and_leaves_nothing() {
 }
 
 #[test]
-fn a_copy_is_a_journal_of_the_same() {
+fn copy_is_an_equivalent_journal() {
     on_each_disk(|reopen| {
         let mut disk = reopen();
         disk.commit(&[change(1, 1), change(1, 2), seen(1, 2), meta("boot", b"1")]).unwrap();
@@ -114,7 +118,7 @@ fn on_each_disk(test: impl Fn(&dyn Fn() -> Box<dyn Disk>)) {
 // ---- The journal.
 
 #[test]
-fn a_commit_torn_at_any_byte_is_dropped_whole_and_writing_goes_on() {
+fn commit_torn_at_any_byte_is_dropped_entirely() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
     let mut disk = journal(dir.path());
@@ -136,7 +140,7 @@ fn a_commit_torn_at_any_byte_is_dropped_whole_and_writing_goes_on() {
 }
 
 #[test]
-fn a_last_commit_of_which_any_page_never_reached_the_disk_is_dropped_whole() {
+fn last_commit_with_a_missing_page_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
     let mut disk = journal(dir.path());
@@ -159,15 +163,15 @@ fn a_last_commit_of_which_any_page_never_reached_the_disk_is_dropped_whole() {
 }
 
 #[test]
-fn damage_before_the_last_commit_is_named_and_no_vector_covers_it() {
+fn earlier_damage_is_reported_and_excluded_from_vector() {
     let dir = tempfile::tempdir().unwrap();
     let mut disk = journal(dir.path());
     let value = change_bytes(1, 2);
     disk.commit(&[change(1, 1), change(1, 2), change(2, 1), meta("name", b"a name")]).unwrap();
     disk.commit(&[seen(1, 9), seen(2, 9)]).unwrap();
     assert!(disk.check().unwrap().damage.is_none());
-    flip(&dir.path().join("journal"), &value);
-    flip(&dir.path().join("journal"), b"a name");
+    flip_bit(&dir.path().join("journal"), &value);
+    flip_bit(&dir.path().join("journal"), b"a name");
     let expected =
         Damage { changes: vec![dot(1, 2)], meta: vec!["name".into()], ..Damage::default() };
     assert_eq!(disk.check().unwrap().damage, expected, "the self-check finds it");
@@ -183,7 +187,11 @@ fn damage_before_the_last_commit_is_named_and_no_vector_covers_it() {
     assert_eq!(disk.load().unwrap().damage.changes, vec![]);
     disk.tidy().unwrap();
     let lost = Damage { meta: vec!["name".into()], ..Damage::default() };
-    assert_eq!(disk.load().unwrap().damage, lost, "lost metadata is still reported after a rewrite");
+    assert_eq!(
+        disk.load().unwrap().damage,
+        lost,
+        "lost metadata is still reported after a rewrite"
+    );
     disk.commit(&[Write::Mended]).unwrap();
     assert!(disk.load().unwrap().damage.is_none());
     assert!(dir.path().join("journal.damaged").exists());
@@ -192,21 +200,21 @@ fn damage_before_the_last_commit_is_named_and_no_vector_covers_it() {
 /// Members assume that each of them has everything below the GC watermark, so a disk that lost a
 /// change must drop the watermark.
 #[test]
-fn a_disk_that_lost_a_change_does_not_stand_on_what_was_agreed() {
+fn lost_change_invalidates_the_gc_watermark() {
     let dir = tempfile::tempdir().unwrap();
     let mut disk = journal(dir.path());
-    let agreed = Write::Replica(StoreOp::Cut(Arc::new(cut(0))));
+    let agreed = Write::Replica(StoreOp::Cut(Arc::new(gc_round(0))));
     disk.commit(&[change(1, 1), change(9, 2), agreed]).unwrap();
     disk.commit(&[meta("boot", b"1")]).unwrap();
-    flip(&dir.path().join("journal"), &change_bytes(9, 2));
-    assert_eq!(disk.load().unwrap().floor, Floor::default());
+    flip_bit(&dir.path().join("journal"), &change_bytes(9, 2));
+    assert_eq!(disk.load().unwrap().floor, GcWatermark::default());
     disk.commit(&[Write::Mended]).unwrap();
     disk.commit(&[change(9, 2)]).unwrap();
-    assert_eq!(disk.load().unwrap().floor, Floor::default(), "it has to resync first");
+    assert_eq!(disk.load().unwrap().floor, GcWatermark::default(), "it has to resync first");
 }
 
 #[test]
-fn damage_that_cannot_be_named_leaves_no_vector_at_all() {
+fn unidentified_damage_empties_the_version_vector() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
     let mut disk = journal(dir.path());
@@ -223,7 +231,7 @@ fn damage_that_cannot_be_named_leaves_no_vector_at_all() {
 }
 
 #[test]
-fn something_else_is_no_journal_and_is_not_overwritten() {
+fn foreign_file_is_rejected_and_not_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
     fs::write(&path, b"something else").unwrap();
@@ -233,13 +241,13 @@ fn something_else_is_no_journal_and_is_not_overwritten() {
 }
 
 #[test]
-fn another_format_is_refused_by_name_with_what_to_do() {
+fn unsupported_format_error_gives_version_and_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
     drop(journal(dir.path()));
     let ours = fs::read(&path).unwrap();
     let refused = |format| {
-        fs::write(&path, Header::of_format(format, &ours)).unwrap();
+        fs::write(&path, Header::with_format(format, &ours)).unwrap();
         let folder = Arc::new(Folder::open(dir.path()).unwrap());
         Journal::open(folder).unwrap_err().to_string()
     };
@@ -254,7 +262,7 @@ fn another_format_is_refused_by_name_with_what_to_do() {
 
 /// The golden file holds the bytes of a journal of format 1, as hex.
 #[test]
-fn the_golden_journal_loads_and_is_what_we_still_write() {
+fn journal_format_matches_golden_file() {
     let golden = include_str!("golden/journal-v1.hex").split_whitespace().collect::<String>();
     let golden = data_encoding::HEXLOWER.decode(golden.as_bytes()).unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -267,27 +275,27 @@ fn the_golden_journal_loads_and_is_what_we_still_write() {
     let written = fs::read(&path).unwrap();
     assert!(written == golden, "now: {}", data_encoding::HEXLOWER.encode(&written));
     fs::write(&path, &golden).unwrap();
-    let expected = Image {
+    let expected = RecoveredState {
         changes: vec![change_bytes(2, 1), change_bytes(3, 1)],
         seen: vec![(writer(1), 5), (writer(2), 1)],
-        tallies: vec![tally().encode().into()],
+        tallies: vec![signed_head().encode().into()],
         meta: [("boot".to_owned(), b"2".to_vec())].into(),
-        floor: Floor::default().with(&cut(0)).with(&cut(1)),
+        floor: GcWatermark::default().with_round(&gc_round(0)).with_round(&gc_round(1)),
         damage: Damage::default(),
     };
     assert_eq!(journal(dir.path()).load().unwrap(), expected);
 }
 
 /// Returns a GC round that closes writer 9.
-fn cut(after: u64) -> Agreed {
-    let closing = Closing { writer: writer(9), seen: 2, beyond: vec![4] };
-    let vector = Vector::from(vec![(writer(1), 1)]);
-    let cut = Cut { after, vector, closes: vec![closing], forgets: Vec::new(), members: 0 };
-    Agreed { cut, consents: Vec::new() }
+fn gc_round(after: u64) -> GcCertificate {
+    let closing = ClosedWriter { writer: writer(9), seen: 2, beyond: vec![4] };
+    let vector = VersionVector::from(vec![(writer(1), 1)]);
+    let cut = GcProposal { after, vector, closes: vec![closing], forgets: Vec::new(), members: 0 };
+    GcCertificate { cut, consents: Vec::new() }
 }
 
 /// Returns the signed head of change 5 of writer 1.
-fn tally() -> Tally {
+fn signed_head() -> SignedHead {
     #[derive(serde::Serialize)]
     struct Parts {
         d: Dot,
@@ -296,7 +304,7 @@ fn tally() -> Tally {
     }
     let signature = [&[1, 0][..], &[8; 64]].concat();
     let (h, s) = (ByteArray::new([7; 32]), ByteBuf::from(signature));
-    Tally::decode(&codec::encode(&Parts { d: dot(1, 5), h, s })).unwrap()
+    SignedHead::decode(&codec::encode(&Parts { d: dot(1, 5), h, s })).unwrap()
 }
 
 fn golden_commits() -> [Vec<Write>; 5] {
@@ -306,15 +314,17 @@ fn golden_commits() -> [Vec<Write>; 5] {
         vec![change(2, 1), change(3, 1), change(1, 5), seen(1, 5), seen(2, 1)],
         vec![forget(1, 5), meta("boot", b"2"), Write::MetaDelete { name: "name" }],
         vec![
-            Write::Replica(StoreOp::Floor(Arc::new(Floor::default().with(&cut(0))))),
-            Write::Replica(StoreOp::Cut(Arc::new(cut(1)))),
-            Write::Replica(StoreOp::Tally(Arc::new(tally()))),
+            Write::Replica(StoreOp::Floor(Arc::new(
+                GcWatermark::default().with_round(&gc_round(0)),
+            ))),
+            Write::Replica(StoreOp::Cut(Arc::new(gc_round(1)))),
+            Write::Replica(StoreOp::Tally(Arc::new(signed_head()))),
         ],
     ]
 }
 
 #[test]
-fn overwriting_for_ever_does_not_fill_the_disk() {
+fn repeated_overwrites_keep_the_file_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
     let mut disk = journal(dir.path());
@@ -336,14 +346,14 @@ fn overwriting_for_ever_does_not_fill_the_disk() {
 /// The live size must be updated on every commit. Otherwise changes loaded at startup and discarded
 /// later stay until the file has doubled.
 #[test]
-fn what_was_forgotten_since_the_start_gives_its_room_back() {
+fn changes_discarded_after_startup_are_compacted() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("journal");
     let mut writer = replica();
     let mut disk = journal(dir.path());
     for _ in 0..24 {
         let text = "7".repeat(1000 * 1024);
-        disk.commit(&[Write::Replica(StoreOp::Put(written(&mut writer, text)))]).unwrap();
+        disk.commit(&[Write::Replica(StoreOp::Put(write_change(&mut writer, text)))]).unwrap();
     }
     drop(disk);
     let mut disk = journal(dir.path());
@@ -351,7 +361,7 @@ fn what_was_forgotten_since_the_start_gives_its_room_back() {
     assert_eq!(disk.size_bytes(), fs::metadata(&path).unwrap().len());
     assert!(disk.size_bytes() > 23 * 1024 * 1024, "all of it counts");
     for seq in 1..=20 {
-        let dot = Dot { writer: written(&mut writer, String::new()).dot.writer, seq };
+        let dot = Dot { writer: write_change(&mut writer, String::new()).dot.writer, seq };
         disk.commit(&[Write::Replica(StoreOp::Forget(dot))]).unwrap();
         disk.tidy().unwrap();
     }
@@ -367,17 +377,17 @@ fn what_was_forgotten_since_the_start_gives_its_room_back() {
 // ---- The store.
 
 #[tokio::test]
-async fn all_who_wait_while_a_commit_runs_share_the_next_in_their_order() {
-    let (disk, script) = Scripted::new();
+async fn queued_commits_share_the_next_group_in_order() {
+    let (disk, script) = ScriptedDisk::new();
     let store = Store::start(disk.clone(), "/nowhere".into()).unwrap();
-    let mut first = Box::pin(commit_of(&store, 1));
+    let mut first = Box::pin(commit_change(&store, 1));
     assert!(futures_util::poll!(&mut first).is_pending());
     script.entered.recv().unwrap();
     // The disk is blocked in the first commit. The channel is FIFO, and each future runs only when
     // polled.
     let mut rest = VecDeque::new();
     for seq in 2..=50 {
-        let mut commit = Box::pin(commit_of(&store, seq));
+        let mut commit = Box::pin(commit_change(&store, seq));
         assert!(futures_util::poll!(&mut commit).is_pending());
         rest.push_back(commit);
     }
@@ -392,15 +402,15 @@ async fn all_who_wait_while_a_commit_runs_share_the_next_in_their_order() {
 }
 
 #[tokio::test]
-async fn a_failed_commit_fails_all_in_it_and_the_next_may_succeed() {
+async fn failed_group_fails_all_callers_and_next_may_succeed() {
     for after_effect in [false, true] {
-        let (disk, script) = Scripted::new();
+        let (disk, script) = ScriptedDisk::new();
         let store = Store::start(disk.clone(), "/nowhere".into()).unwrap();
-        let mut first = Box::pin(commit_of(&store, 1));
+        let mut first = Box::pin(commit_change(&store, 1));
         assert!(futures_util::poll!(&mut first).is_pending());
         script.entered.recv().unwrap();
-        let mut second = Box::pin(commit_of(&store, 2));
-        let mut third = Box::pin(commit_of(&store, 3));
+        let mut second = Box::pin(commit_change(&store, 2));
+        let mut third = Box::pin(commit_change(&store, 3));
         assert!(futures_util::poll!(&mut second).is_pending());
         assert!(futures_util::poll!(&mut third).is_pending());
         let full = StoreError::Failed {
@@ -416,7 +426,7 @@ async fn a_failed_commit_fails_all_in_it_and_the_next_may_succeed() {
         assert_eq!((second.await, third.await), (Err(full.clone()), Err(full)));
         let held = store.load().await.unwrap().changes.len();
         assert_eq!(held, if after_effect { 3 } else { 1 }, "to go on from what is there");
-        assert_eq!(commit_of(&store, 4).await, Ok(()));
+        assert_eq!(commit_change(&store, 4).await, Ok(()));
         store.close().await;
         let there = disk.memory.clone().load().unwrap().changes.len();
         assert_eq!(there, if after_effect { 4 } else { 2 });
@@ -424,10 +434,10 @@ async fn a_failed_commit_fails_all_in_it_and_the_next_may_succeed() {
 }
 
 #[tokio::test]
-async fn a_closed_store_lets_go_of_the_folder_and_an_idle_one_writes_nothing() {
+async fn close_unlocks_data_dir_and_idle_store_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let Home { store, image, .. } = home(dir.path());
-    assert_eq!(image, Image::default());
+    let DataDir { store, image, .. } = open_data_dir(dir.path());
+    assert_eq!(image, RecoveredState::default());
     store.commit(vec![change(1, 1), seen(1, 1)]).await.unwrap();
     let path = dir.path().join("journal");
     let len = fs::metadata(&path).unwrap().len();
@@ -437,16 +447,16 @@ async fn a_closed_store_lets_go_of_the_folder_and_an_idle_one_writes_nothing() {
     assert!(matches!(Folder::open(dir.path()), Err(StoreError::InUse { .. })));
     store.close().await;
     assert_eq!(store.commit(vec![change(1, 2)]).await, Err(StoreError::Closed));
-    let Home { store, image, .. } = home(dir.path());
+    let DataDir { store, image, .. } = open_data_dir(dir.path());
     assert_eq!(image.changes, vec![change_bytes(1, 1)]);
     let backup = store.archive("lab").await.unwrap();
     assert!(backup.starts_with(dir.path().join("backup")));
     store.close().await;
-    let Home { image, .. } = home(dir.path());
-    assert_eq!(image, Image::default());
+    let DataDir { image, .. } = open_data_dir(dir.path());
+    assert_eq!(image, RecoveredState::default());
 }
 
-fn commit_of(
+fn commit_change(
     store: &Store,
     seq: u64,
 ) -> impl Future<Output = Result<(), StoreError>> + Send + use<> {
@@ -456,22 +466,22 @@ fn commit_of(
 
 /// A disk that notifies the test when a commit begins, and lets the test choose its outcome.
 #[derive(Clone)]
-struct Scripted {
+struct ScriptedDisk {
     memory: MemoryDisk,
     groups: Arc<Mutex<Vec<Vec<u64>>>>,
     entered: mpsc::Sender<()>,
-    go: Arc<Mutex<mpsc::Receiver<Verdict>>>,
+    go: Arc<Mutex<mpsc::Receiver<ScriptedCommitResult>>>,
 }
 
 /// The outcome of a commit. An error includes whether the commit took effect anyway.
-type Verdict = Result<(), (StoreError, bool)>;
+type ScriptedCommitResult = Result<(), (StoreError, bool)>;
 
 struct Script {
     entered: mpsc::Receiver<()>,
-    go: mpsc::Sender<Verdict>,
+    go: mpsc::Sender<ScriptedCommitResult>,
 }
 
-impl Scripted {
+impl ScriptedDisk {
     fn new() -> (Self, Script) {
         let ((enter, entered), (go, gone)) = (mpsc::channel(), mpsc::channel());
         let disk = Self {
@@ -484,8 +494,8 @@ impl Scripted {
     }
 }
 
-impl Disk for Scripted {
-    fn load(&mut self) -> Result<Image, StoreError> {
+impl Disk for ScriptedDisk {
+    fn load(&mut self) -> Result<RecoveredState, StoreError> {
         self.memory.load()
     }
 
@@ -543,7 +553,7 @@ fn replica() -> Replica {
     Replica::new(DataCenterId([7; 16]), Keypair::from_seed([1; 32]), Limits::default())
 }
 
-fn written(replica: &mut Replica, text: String) -> SignedChange {
+fn write_change(replica: &mut Replica, text: String) -> SignedChange {
     let edit = Edit { set: [("text".parse().unwrap(), text.into())].into(), ..Edit::default() };
     let actor = Actor { who: "root".into(), via: "test".into() };
     let now = Now { mono: Duration::ZERO, wall_ms: 1_700_000_000_000 };
@@ -554,7 +564,7 @@ fn written(replica: &mut Replica, text: String) -> SignedChange {
 /// Returns a change of writer `n` with an invalid signature, which a disk does not check.
 pub(super) fn change_bytes(n: u8, seq: u64) -> Arc<[u8]> {
     static SAMPLE: LazyLock<Change> =
-        LazyLock::new(|| Change::clone(&written(&mut replica(), "x".to_owned())));
+        LazyLock::new(|| Change::clone(&write_change(&mut replica(), "x".to_owned())));
     let mut change = SAMPLE.clone();
     (change.dot, change.before) = (dot(n, seq), (seq > 1).then(|| ByteArray::new([n; 16])));
     change.path = format!("{n}/{seq}").parse().unwrap();
@@ -564,7 +574,7 @@ pub(super) fn change_bytes(n: u8, seq: u64) -> Arc<[u8]> {
 }
 
 pub(super) fn change(n: u8, seq: u64) -> Write {
-    Write::Replica(StoreOp::Put(SignedChange::trust(change_bytes(n, seq)).unwrap()))
+    Write::Replica(StoreOp::Put(SignedChange::decode_trusted(change_bytes(n, seq)).unwrap()))
 }
 
 fn forget(n: u8, seq: u64) -> Write {
@@ -579,8 +589,8 @@ fn meta(name: &'static str, value: &[u8]) -> Write {
     Write::Meta { name, value: value.to_vec() }
 }
 
-pub(super) fn home(dir: &Path) -> Home {
-    Home::open(Arc::new(Folder::open(dir).unwrap())).unwrap()
+pub(super) fn open_data_dir(dir: &Path) -> DataDir {
+    DataDir::open(Arc::new(Folder::open(dir).unwrap())).unwrap()
 }
 
 /// Opens the journal in `dir`, creating it if needed.
@@ -593,7 +603,7 @@ pub(super) fn journal(dir: &Path) -> Journal {
 }
 
 /// Flips one bit in the only occurrence of `needle` in the file.
-pub(super) fn flip(path: &Path, needle: &[u8]) {
+pub(super) fn flip_bit(path: &Path, needle: &[u8]) {
     let mut bytes = fs::read(path).unwrap();
     let at = bytes.windows(needle.len()).position(|window| window == needle).unwrap();
     bytes[at + 1] ^= 1;

@@ -1,11 +1,11 @@
 //! Locates the records in a journal file, for tests that damage them.
 
 use crate::header::HEADER_LEN;
-use crate::record::{HEAD_LEN, Head};
+use crate::record::{HEAD_LEN, RecordHeader};
 
 /// The location and subject of a record in a journal file.
 #[derive(Debug)]
-pub struct Placed {
+pub struct RecordLayout {
     /// The offsets of the header, the key, the value, and the end of the value.
     pub at: [usize; 4],
     /// The subject of the record, in its `Debug` form.
@@ -13,14 +13,14 @@ pub struct Placed {
 }
 
 /// Lists the records of an undamaged journal.
-pub fn records(bytes: &[u8]) -> Vec<Placed> {
+pub fn records(bytes: &[u8]) -> Vec<RecordLayout> {
     let (mut at, mut records) = (HEADER_LEN, Vec::new());
     while at < bytes.len() {
-        let head = Head::parse(&bytes[at..], at as u64).expect("the journal is sound");
+        let head = RecordHeader::parse(&bytes[at..], at as u64).expect("the journal is sound");
         let value = at + head.len;
         let end = value + head.value_len;
         let about = format!("{:?}", head.subject);
-        records.push(Placed { at: [at, at + HEAD_LEN, value, end], about });
+        records.push(RecordLayout { at: [at, at + HEAD_LEN, value, end], about });
         at = end;
     }
     records

@@ -18,10 +18,10 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use super::archive::archive;
 use super::backup;
 use super::record::{self, VALUE_BYTES_MAX};
-use super::{Disk, Image, Label, Report, StoreError, Write};
+use super::{Disk, Label, RecoveredState, Report, StoreError, Write};
 
-/// The metadata name under which [`Store::try_out`] writes its probe values.
-const TRIED: &str = "tried";
+/// The metadata name under which [`Store::probe_write`] writes its probe values.
+const PROBE_NAME: &str = "tried";
 
 /// Capacity of the request queue. Further callers wait.
 const QUEUE_MAX: usize = 1024;
@@ -54,18 +54,18 @@ pub struct Health {
     pub wanted: usize,
 }
 
-type Answer<T> = oneshot::Sender<Result<T, StoreError>>;
+type StoreReplySender<T> = oneshot::Sender<Result<T, StoreError>>;
 
 #[derive(Debug)]
 enum Job {
-    Commit(Vec<Write>, Answer<()>),
-    Load(Answer<Image>),
-    Check(Answer<Report>),
-    Archive(String, Answer<PathBuf>),
-    Copy(Answer<File>),
-    Label(Label, Answer<()>),
-    Rebind(NodeId, Answer<()>),
-    Compact(Answer<()>),
+    Commit(Vec<Write>, StoreReplySender<()>),
+    Load(StoreReplySender<RecoveredState>),
+    Check(StoreReplySender<Report>),
+    Archive(String, StoreReplySender<PathBuf>),
+    Copy(StoreReplySender<File>),
+    Label(Label, StoreReplySender<()>),
+    Rebind(NodeId, StoreReplySender<()>),
+    Compact(StoreReplySender<()>),
     Close(oneshot::Sender<()>),
 }
 
@@ -76,7 +76,7 @@ impl Store {
     /// [`StoreError`] if the thread cannot be spawned.
     pub fn start(disk: impl Disk, backups: PathBuf) -> Result<Self, StoreError> {
         let path = backups.clone();
-        let (store, owner) = Self::over(disk, backups);
+        let (store, owner) = Self::with_disk(disk, backups);
         thread::Builder::new()
             .name("store".into())
             .spawn(move || owner.run())
@@ -86,13 +86,13 @@ impl Store {
 
     /// Creates a store and its disk owner, which the caller must run. Backups go into the directory
     /// `backups`.
-    pub fn over<D: Disk>(disk: D, backups: PathBuf) -> (Self, DiskOwner<D>) {
+    pub fn with_disk<D: Disk>(disk: D, backups: PathBuf) -> (Self, DiskOwner<D>) {
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
-        let (told, health) = watch::channel(Health::default());
+        let (health_sender, health) = watch::channel(Health::default());
         let size_bytes = Arc::new(AtomicU64::new(disk.size_bytes()));
         let place = Arc::new(Mutex::new(backups.clone()));
         let store = Self { jobs, health, size_bytes: size_bytes.clone(), backups: place };
-        (store, DiskOwner { disk, backups, queue, next: None, health: told, size_bytes })
+        (store, DiskOwner { disk, backups, queue, next: None, health: health_sender, size_bytes })
     }
 
     /// Returns a watch channel of the disk's write health. It closes with the store.
@@ -112,9 +112,9 @@ impl Store {
         }
         // Reject an oversized write here, so that it does not fail the rest of its group.
         for write in &writes {
-            record::size(write)?;
+            record::estimate_size(write)?;
         }
-        self.ask(|answer| Job::Commit(writes, answer)).await
+        self.request(|answer| Job::Commit(writes, answer)).await
     }
 
     /// Returns all committed and acknowledged state. Callers recover from this after a failed
@@ -122,8 +122,8 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] if the disk cannot be read.
-    pub async fn load(&self) -> Result<Image, StoreError> {
-        self.ask(Job::Load).await
+    pub async fn load(&self) -> Result<RecoveredState, StoreError> {
+        self.request(Job::Load).await
     }
 
     /// Reads the whole file and verifies every checksum, without writing. Blocks commits while it
@@ -132,7 +132,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`] if the disk cannot be read.
     pub async fn self_check(&self) -> Result<Report, StoreError> {
-        self.ask(Job::Check).await
+        self.request(Job::Check).await
     }
 
     /// Rewrites the journal without its superseded records. Blocks commits while it runs.
@@ -140,7 +140,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; committed data is unaffected.
     pub async fn compact(&self) -> Result<(), StoreError> {
-        self.ask(Job::Compact).await
+        self.request(Job::Compact).await
     }
 
     /// Probes the disk by writing `bytes` bytes and deleting them again. The result also updates
@@ -148,9 +148,9 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`] if commits of that size would currently fail.
-    pub async fn try_out(&self, bytes: usize) -> Result<(), StoreError> {
-        let trial = |bytes| Write::Meta { name: TRIED, value: vec![0; bytes] };
-        let over = || Write::MetaDelete { name: TRIED };
+    pub async fn probe_write(&self, bytes: usize) -> Result<(), StoreError> {
+        let trial = |bytes| Write::Meta { name: PROBE_NAME, value: vec![0; bytes] };
+        let over = || Write::MetaDelete { name: PROBE_NAME };
         if bytes <= VALUE_BYTES_MAX {
             return self.commit(vec![trial(bytes), over()]).await;
         }
@@ -184,7 +184,7 @@ impl Store {
     /// be gone after the next start, but the backup is complete.
     pub async fn archive(&self, name: &str) -> Result<PathBuf, StoreError> {
         let name = name.to_owned();
-        self.ask(|answer| Job::Archive(name, answer)).await
+        self.request(|answer| Job::Archive(name, answer)).await
     }
 
     /// Creates a backup file for [`super::Backup`] to read. It contains the replica, and if `key`
@@ -200,11 +200,11 @@ impl Store {
         made: String,
     ) -> Result<File, StoreError> {
         let backups = self.backups.clone().lock_owned().await;
-        let copy = self.ask(Job::Copy).await?;
-        let sifting = tokio::task::spawn_blocking(move || {
-            backup::sifted(&copy, &backups, &node, key.as_ref(), &made)
+        let copy = self.request(Job::Copy).await?;
+        let task = tokio::task::spawn_blocking(move || {
+            backup::build_backup(&copy, &backups, &node, key.as_ref(), &made)
         });
-        sifting.await.unwrap_or(Err(StoreError::Closed))
+        task.await.unwrap_or(Err(StoreError::Closed))
     }
 
     /// Records the node's name and cluster beside the journal.
@@ -212,7 +212,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; the previous label may remain.
     pub async fn label(&self, label: Label) -> Result<(), StoreError> {
-        self.ask(|answer| Job::Label(label, answer)).await
+        self.request(|answer| Job::Label(label, answer)).await
     }
 
     /// Transfers the journal to another node, for a host that takes a new identity.
@@ -220,7 +220,7 @@ impl Store {
     /// # Errors
     /// [`StoreError`]; the journal's owner after the next start is then unknown.
     pub async fn rebind(&self, node: NodeId) -> Result<(), StoreError> {
-        self.ask(|answer| Job::Rebind(node, answer)).await
+        self.request(|answer| Job::Rebind(node, answer)).await
     }
 
     /// Finishes the queued requests and unlocks the data directory, so that another agent can open
@@ -233,7 +233,10 @@ impl Store {
         }
     }
 
-    async fn ask<T>(&self, job: impl FnOnce(Answer<T>) -> Job) -> Result<T, StoreError> {
+    async fn request<T>(
+        &self,
+        job: impl FnOnce(StoreReplySender<T>) -> Job,
+    ) -> Result<T, StoreError> {
         let (answer, answered) = oneshot::channel();
         self.jobs.send(job(answer)).await.map_err(|_| StoreError::Closed)?;
         answered.await.map_err(|_| StoreError::Closed)?
@@ -263,7 +266,7 @@ impl<D: Disk> DiskOwner<D> {
             let Some(job) = this.next.take().or_else(|| this.queue.blocking_recv()) else { return };
             let (rest, reply) = this.perform(job);
             reply();
-            owner = rest.map(Self::tidied);
+            owner = rest.map(Self::compact_if_needed);
         }
     }
 
@@ -284,7 +287,7 @@ impl<D: Disk> DiskOwner<D> {
             let (rest, reply) = this.perform(job);
             tokio::time::sleep(pause()).await;
             reply();
-            owner = rest.map(Self::tidied);
+            owner = rest.map(Self::compact_if_needed);
         }
     }
 
@@ -293,7 +296,7 @@ impl<D: Disk> DiskOwner<D> {
     fn perform(mut self, job: Job) -> (Option<Self>, Reply) {
         let reply: Reply = match job {
             Job::Commit(writes, answer) => {
-                let mut group = Group::default();
+                let mut group = CommitGroup::default();
                 group.add(writes, answer);
                 while group.bytes < GROUP_BYTES_MAX {
                     match self.queue.try_recv() {
@@ -307,15 +310,17 @@ impl<D: Disk> DiskOwner<D> {
                 }
                 group.commit(&mut self.disk, &self.health)
             }
-            Job::Load(answer) => replying(answer, self.disk.load()),
-            Job::Check(answer) => replying(answer, self.disk.check()),
+            Job::Load(answer) => deferred_reply(answer, self.disk.load()),
+            Job::Check(answer) => deferred_reply(answer, self.disk.check()),
             Job::Archive(name, answer) => {
-                replying(answer, archive(&mut self.disk, &self.backups, &name))
+                deferred_reply(answer, archive(&mut self.disk, &self.backups, &name))
             }
-            Job::Copy(answer) => replying(answer, backup::copy(&mut self.disk, &self.backups)),
-            Job::Label(label, answer) => replying(answer, self.disk.label(&label)),
-            Job::Rebind(node, answer) => replying(answer, self.disk.rebind(&node)),
-            Job::Compact(answer) => replying(answer, self.disk.compact()),
+            Job::Copy(answer) => {
+                deferred_reply(answer, backup::copy(&mut self.disk, &self.backups))
+            }
+            Job::Label(label, answer) => deferred_reply(answer, self.disk.label(&label)),
+            Job::Rebind(node, answer) => deferred_reply(answer, self.disk.rebind(&node)),
+            Job::Compact(answer) => deferred_reply(answer, self.disk.compact()),
             Job::Close(answer) => {
                 if let Err(error) = self.disk.close() {
                     tracing::warn!(%error, "the journal was closed without a mark");
@@ -332,7 +337,7 @@ impl<D: Disk> DiskOwner<D> {
     }
 
     /// Compacts the disk if needed, after the replies were sent.
-    fn tidied(mut self) -> Self {
+    fn compact_if_needed(mut self) -> Self {
         if let Err(error) = self.disk.tidy() {
             tracing::error!(%error, "the journal could not be compacted");
         }
@@ -341,21 +346,25 @@ impl<D: Disk> DiskOwner<D> {
     }
 }
 
-fn replying<T: Send + 'static>(answer: Answer<T>, result: Result<T, StoreError>) -> Reply {
+fn deferred_reply<T: Send + 'static>(
+    answer: StoreReplySender<T>,
+    result: Result<T, StoreError>,
+) -> Reply {
     Box::new(move || drop(answer.send(result)))
 }
 
 /// The commits that share a sync.
 #[derive(Default)]
-struct Group {
+struct CommitGroup {
     writes: Vec<Write>,
-    answers: Vec<Answer<()>>,
+    answers: Vec<StoreReplySender<()>>,
     bytes: usize,
 }
 
-impl Group {
-    fn add(&mut self, writes: Vec<Write>, answer: Answer<()>) {
-        self.bytes += writes.iter().map(|write| record::size(write).unwrap_or(0)).sum::<usize>();
+impl CommitGroup {
+    fn add(&mut self, writes: Vec<Write>, answer: StoreReplySender<()>) {
+        self.bytes +=
+            writes.iter().map(|write| record::estimate_size(write).unwrap_or(0)).sum::<usize>();
         self.writes.extend(writes);
         self.answers.push(answer);
     }

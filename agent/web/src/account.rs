@@ -5,15 +5,15 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::access::{
-    ChangePassword, EndSession, GetSelf, ListSessions, ListTokens, Myself, Session,
+    CallerInfo, ChangePassword, EndSession, GetSelf, ListSessions, ListTokens, Session,
 };
 use peerage_model::access::Verb;
 use serde::Deserialize;
 
-use super::codes;
-use super::page::{Width, answering, field, panel, wrong};
+use super::page::{Width, error_notice, field, panel, with_error_status};
 use super::permissions::{own_tokens, revoke_checkbox};
 use super::sessions;
+use super::totp;
 use super::view::View;
 
 pub(super) async fn show(view: View) -> Response {
@@ -23,7 +23,7 @@ pub(super) async fn show(view: View) -> Response {
 /// The fields of the session and password forms.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Typed {
+pub(super) struct AccountForm {
     /// The ID of the session to end.
     session: Option<String>,
     current: String,
@@ -32,9 +32,9 @@ pub(super) struct Typed {
 }
 
 /// Ends a session or changes the password.
-pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
+pub(super) async fn change(view: View, Form(typed): Form<AccountForm>) -> Response {
     let done = match typed.session {
-        Some(id) => view.ask(EndSession { id, user: None }).await.map(drop),
+        Some(id) => view.call(EndSession { id, user: None }).await.map(drop),
         None => {
             let user = match &view.asking.who {
                 Ok(caller) => caller.to_string(),
@@ -42,7 +42,7 @@ pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
             };
             let (password, current) = (typed.password, Some(typed.current));
             let revoke_tokens = typed.revoke_tokens;
-            view.ask(ChangePassword { user, password, current, revoke_tokens }).await.map(drop)
+            view.call(ChangePassword { user, password, current, revoke_tokens }).await.map(drop)
         }
     };
     match done {
@@ -53,19 +53,19 @@ pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
 
 async fn page(view: &View, error: Option<&ApiError>, revoke_tokens: bool) -> Response {
     let asked = async {
-        let myself = view.ask(GetSelf {}).await?;
-        Ok((myself, view.ask(ListSessions::default()).await?.all()))
+        let myself = view.call(GetSelf {}).await?;
+        Ok((myself, view.call(ListSessions::default()).await?.all()))
     };
     let (myself, sessions) = match asked.await {
         Ok(answers) => answers,
-        Err(other) => return view.failed(error.unwrap_or(&other)),
+        Err(other) => return view.error_page(error.unwrap_or(&other)),
     };
     // Only cluster users have tokens. Unix users of the host have none.
     let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
     let own = own.map(|user| user.id.to_string());
-    let mut tokens = view.listed(ListTokens {}).await;
+    let mut tokens = view.visible_items(ListTokens {}).await;
     tokens.retain(|token| token.user == myself.name);
-    let words = &view.words().account;
+    let words = &view.messages().account;
     let end = |session: &Session| {
         html! {
             form method="post" action="/account" {
@@ -81,7 +81,7 @@ async fn page(view: &View, error: Option<&ApiError>, revoke_tokens: bool) -> Res
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if let Some(error) = error { (wrong(error)) }
+            @if let Some(error) = error { (error_notice(error)) }
             section.panel {
                 header { h2 { (words.sessions) } }
                 (sessions::table(view, &sessions, end))
@@ -97,28 +97,28 @@ async fn page(view: &View, error: Option<&ApiError>, revoke_tokens: bool) -> Res
                     div.foot { button.btn { (words.change_it) } span.why { (words.signs_out) } }
                 }
             }
-            @if myself.user { (codes::standing(view, &myself)) }
+            @if myself.user { (totp::status_panel(view, &myself)) }
             @if let Some(own) = own { (own_tokens(view, &tokens, &own)) }
-            (panel(words.may, &rights(view, &myself)))
+            (panel(words.may, &privileges_table(view, &myself)))
         }
     };
     let page = match view.datacenter().is_empty() {
         true => view.page(&title, Width::Wide, &content),
-        false => view.framed(&title, "rights", None, &content),
+        false => view.page_with_sidebar(&title, "rights", None, &content),
     };
-    answering(error, page)
+    with_error_status(error, page)
 }
 
 /// Renders the user's privileges and the reason for each.
-fn rights(view: &View, myself: &Myself) -> Markup {
-    let words = &view.words().account;
+fn privileges_table(view: &View, myself: &CallerInfo) -> Markup {
+    let words = &view.messages().account;
     let first = myself.rights.first().map(|held| held.reason.as_str()).unwrap_or_default();
     let all = myself.rights.iter().all(|held| held.everywhere && held.reason == first);
     html! {
         @if myself.rights.is_empty() {
             p { (words.nothing) }
         } @else if all && myself.rights.len() == Verb::ALL.len() {
-            p { (words.all_everywhere) span lang="en" { (first) } (view.words().shell.stop) }
+            p { (words.all_everywhere) span lang="en" { (first) } (view.messages().shell.stop) }
         } @else {
             table.cards {
                 thead { tr { th { (words.right) } th { (words.at) } th { (words.why) } } }

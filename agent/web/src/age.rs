@@ -15,7 +15,7 @@ impl View {
     /// Renders an age in its two largest units.
     pub(super) fn age(&self, seconds: f64) -> Markup {
         let seconds = seconds.max(0.0) as u64;
-        html! { span data-age=(seconds) { (in_units(seconds, self.words().shell.units)) } }
+        html! { span data-age=(seconds) { (format_duration(seconds, self.messages().shell.units)) } }
     }
 
     /// Returns the seconds until a time: 0 if it has passed, `None` if it cannot be parsed.
@@ -26,7 +26,7 @@ impl View {
 
     /// Renders an RFC 3339 time relative to now, with the exact UTC time as a tooltip.
     pub(super) fn time(&self, rfc3339: &str) -> Markup {
-        let words = &self.words().shell;
+        let words = &self.messages().shell;
         let exact = rfc3339.get(..16).map(|minute| minute.replace('T', " ") + " UTC");
         let at = humantime::parse_rfc3339(rfc3339).ok();
         let at = at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -36,7 +36,7 @@ impl View {
             time datetime=(rfc3339) title=(exact) {
                 @match now.checked_sub(at) {
                     Some(ago) => { (self.age(ago.as_secs_f64())) (words.ago) }
-                    None => { ((words.until_then)(&in_units((at - now).as_secs(), words.units))) }
+                    None => { ((words.until_then)(&format_duration((at - now).as_secs(), words.units))) }
                 }
             }
         }
@@ -44,7 +44,7 @@ impl View {
 }
 
 /// Formats a duration in its two largest units. Must match the script's format.
-pub(super) fn in_units(seconds: u64, units: &str) -> String {
+pub(super) fn format_duration(seconds: u64, units: &str) -> String {
     let unit = |at: usize| units.split(' ').nth(at).unwrap_or_default();
     let part = |count: u64, at: usize| format!("{count}\u{a0}{}", unit(at));
     let two = |one: u64, at: usize, rest: u64| match rest {
@@ -60,7 +60,7 @@ pub(super) fn in_units(seconds: u64, units: &str) -> String {
 }
 
 /// Formats a size in its largest binary unit.
-pub(super) fn size(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut size = bytes as f64;
     let mut at = 0;
@@ -77,8 +77,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_age_has_the_two_largest_units() {
-        let told = |seconds| in_units(seconds, "s min h d").replace('\u{a0}', " ");
+    fn age_uses_the_two_largest_units() {
+        let formatted = |seconds| format_duration(seconds, "s min h d").replace('\u{a0}', " ");
         for (seconds, words) in [
             (0, "0 s"),
             (59, "59 s"),
@@ -87,13 +87,14 @@ mod tests {
             (2 * HOUR, "2 h"),
             (3 * DAY + 5 * HOUR, "3 d 5 h"),
         ] {
-            assert_eq!(told(seconds), words);
+            assert_eq!(formatted(seconds), words);
         }
     }
 
     #[test]
-    fn a_size_is_told_in_its_largest_unit() {
-        let told = [7, 2048, 38 << 30, 500 << 20].map(|bytes| size(bytes).replace('\u{a0}', " "));
-        assert_eq!(told, ["7 B", "2.0 KiB", "38.0 GiB", "500 MiB"]);
+    fn size_uses_its_largest_unit() {
+        let formatted =
+            [7, 2048, 38 << 30, 500 << 20].map(|bytes| format_size(bytes).replace('\u{a0}', " "));
+        assert_eq!(formatted, ["7 B", "2.0 KiB", "38.0 GiB", "500 MiB"]);
     }
 }

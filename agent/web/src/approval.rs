@@ -9,20 +9,20 @@ use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
 use super::settings::page_of;
-use super::value::text_of;
+use super::value::format_value;
 use super::view::View;
 
 /// Returns the notice, or nothing if the document needs no approval.
 pub(super) async fn notice(view: &View, path: &str) -> Markup {
-    let all = view.listed(ListPendingApprovals { prefix: path.to_owned() }).await;
+    let all = view.visible_items(ListPendingApprovals { prefix: path.to_owned() }).await;
     let Some(pending) = all.into_iter().find(|pending| pending.path == path) else {
         return Markup::default();
     };
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let can_write =
-        view.why_not(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none();
-    let can_approve =
-        can_write && view.why_not(Verb::audit(Area::Secrets).on(Resource::Anywhere)).is_none();
+        view.denial_reason(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none();
+    let can_approve = can_write
+        && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Anywhere)).is_none();
     html! {
         div.notice.warned {
             i.g.conflict aria-hidden="true" {}
@@ -31,7 +31,7 @@ pub(super) async fn notice(view: &View, path: &str) -> Markup {
                 dl.kv {
                     @for (field, value) in &pending.destination {
                         dt { code { (field) } }
-                        dd { code.break { (text_of(value)) } }
+                        dd { code.break { (format_value(value)) } }
                     }
                 }
                 @if can_approve {
@@ -59,8 +59,8 @@ pub(super) async fn approve(
     Form(form): Form<ApprovalForm>,
 ) -> Response {
     let request = ApproveDestination { path, if_match: Some(form.etag), ..Default::default() };
-    match view.ask(request).await {
+    match view.call(request).await {
         Ok(approved) => Redirect::to(&page_of(&approved.path)).into_response(),
-        Err(error) => view.failed(&error),
+        Err(error) => view.error_page(&error),
     }
 }

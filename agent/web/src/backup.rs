@@ -6,7 +6,7 @@ use peerage_api::Operation as _;
 use peerage_api::backup::MakeBackup;
 use peerage_server::http::file;
 
-use super::page::coded;
+use super::page::with_inline_code;
 use super::view::View;
 
 /// URL path of the download.
@@ -14,14 +14,14 @@ pub(super) const PATH: &str = "/backup";
 
 /// Renders the panel, with an explanation of the file.
 pub(super) fn panel(view: &View) -> Markup {
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     html! {
         form.panel method="post" action=(PATH) {
             header { h2 { (words.backup) } }
-            @match view.may_not(MakeBackup::default().right()) {
+            @match view.denied_notice(MakeBackup::default().right()) {
                 Some(why) => { div.body { (why) } }
                 None => {
-                    div.body { p.soft { (words.backup_means) " " (coded(words.backup_restores)) } }
+                    div.body { p.soft { (words.backup_means) " " (with_inline_code(words.backup_restores)) } }
                     div.foot { button.btn { (words.backup_save) } }
                 }
             }
@@ -30,9 +30,9 @@ pub(super) fn panel(view: &View) -> Markup {
 }
 
 /// Sends the backup file, without this node's private keys.
-pub(super) async fn save(view: View) -> Response {
-    match view.ask(MakeBackup::default()).await {
+pub(super) async fn download(view: View) -> Response {
+    match view.call(MakeBackup::default()).await {
         Ok(sent) => file(sent),
-        Err(error) => view.failed(&error),
+        Err(error) => view.error_page(&error),
     }
 }

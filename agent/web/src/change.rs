@@ -4,30 +4,30 @@
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::commit_confirm::{ConfirmTrial, UnconfirmedChange};
 use peerage_api::settings::{
     Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, StampedDocument,
     WriteOutcome,
 };
 use peerage_api::text::url_encoded;
-use peerage_api::trial::{ConfirmTrial, Tried};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_server::api::{Answer, Due};
+use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
 use super::settings::{crumbs, page_of};
-use super::value::text_of;
+use super::value::format_value;
 use super::view::View;
 
 /// Duration of a trial started from the web UI, in seconds.
 pub(super) const TRY_SECONDS: u64 = 60;
 
 /// How many seconds before the end of a trial its page starts polling.
-const LOOKED_AT_SECONDS: u64 = 90;
+const POLL_WINDOW_SECONDS: u64 = 90;
 
 /// The query parameters after a write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Written {
+pub(super) struct AfterWriteQuery {
     /// The stamp of the write.
     saved: Option<String>,
     /// Set if the write was an undo.
@@ -35,9 +35,9 @@ pub(super) struct Written {
 }
 
 /// Fetches a document. Returns `None` if it does not exist.
-pub(super) async fn current(view: &View, path: &str) -> Answer<Option<StampedDocument>> {
+pub(super) async fn fetch_document(view: &View, path: &str) -> ApiResult<Option<StampedDocument>> {
     match view
-        .ask(GetDocument { path: path.to_owned(), full: true, ..GetDocument::default() })
+        .call(GetDocument { path: path.to_owned(), full: true, ..GetDocument::default() })
         .await
     {
         Ok(document) => Ok(Some(document.make())),
@@ -47,7 +47,7 @@ pub(super) async fn current(view: &View, path: &str) -> Answer<Option<StampedDoc
 }
 
 /// Redirects to the document's page, with the confirmation of the write.
-pub(super) fn after(path: &str, written: &WriteOutcome) -> Response {
+pub(super) fn redirect_after_write(path: &str, written: &WriteOutcome) -> Response {
     let page = page_of(path);
     // A no-op write gets no confirmation, because its stamp is that of an older change.
     let way = match written.changed {
@@ -67,9 +67,13 @@ enum Undo {
 
 /// Returns the change with this stamp if the current user made it, and how to undo it if that would
 /// affect no other change.
-async fn own(view: &View, path: &str, stamp: &str) -> Option<(HistoryEntry, Option<Undo>)> {
-    let history = view.ask(GetHistory { path: path.to_owned() }).await.ok()?;
-    let mut changes = history.into_iter().map(Due::make);
+async fn find_own_change(
+    view: &View,
+    path: &str,
+    stamp: &str,
+) -> Option<(HistoryEntry, Option<Undo>)> {
+    let history = view.call(GetHistory { path: path.to_owned() }).await.ok()?;
+    let mut changes = history.into_iter().map(Lazy::make);
     let latest = changes.next()?;
     let is_latest = latest.stamp == stamp;
     let change = if is_latest { latest } else { changes.find(|change| change.stamp == stamp)? };
@@ -86,7 +90,7 @@ async fn own(view: &View, path: &str, stamp: &str) -> Option<(HistoryEntry, Opti
         // came from elsewhere.
         None if !change.new => None,
         _ => {
-            let fields = current(view, path).await.ok()?.map(|document| document.fields);
+            let fields = fetch_document(view, path).await.ok()?.map(|document| document.fields);
             let wrote = |fields: &Fields| fields.keys().all(|field| change.set.contains_key(field));
             fields.filter(wrote).map(|_| Undo::Remove)
         }
@@ -95,10 +99,10 @@ async fn own(view: &View, path: &str, stamp: &str) -> Option<(HistoryEntry, Opti
 }
 
 /// Renders the confirmation of the user's write, with its replication status.
-pub(super) async fn receipt(view: &View, path: &str, written: &Written) -> Option<Markup> {
+pub(super) async fn receipt(view: &View, path: &str, written: &AfterWriteQuery) -> Option<Markup> {
     let stamp = written.saved.as_ref()?;
-    let (change, undo) = own(view, path, stamp).await?;
-    let words = &view.words().settings;
+    let (change, undo) = find_own_change(view, path, stamp).await?;
+    let words = &view.messages().settings;
     let title = match (&written.undone, change.removed) {
         (Some(_), _) => (words.undone)(path),
         (None, true) => (words.is_removed)(path),
@@ -120,7 +124,7 @@ pub(super) async fn receipt(view: &View, path: &str, written: &Written) -> Optio
                 }
             }
             div.body {
-                (view.receipt())
+                (view.replication_status())
                 @if change.tried_until.is_none() { p.small.soft { (words.no_need_to_stay) } }
             }
         }
@@ -130,14 +134,14 @@ pub(super) async fn receipt(view: &View, path: &str, written: &Written) -> Optio
 /// The form of an undo or a revert.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Meant {
+pub(super) struct StampForm {
     stamp: String,
 }
 
 /// The form that keeps a trial, with the ETag that the page showed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Seen {
+pub(super) struct KeepTrialForm {
     etag: String,
 }
 
@@ -145,21 +149,21 @@ pub(super) struct Seen {
 pub(super) async fn undo(
     view: View,
     Path(path): Path<String>,
-    Form(Meant { stamp }): Form<Meant>,
+    Form(StampForm { stamp }): Form<StampForm>,
 ) -> Response {
     // The ETag protects changes that are written after this read.
-    let if_match = match current(&view, &path).await {
+    let if_match = match fetch_document(&view, &path).await {
         Ok(document) => document.map(|document| document.etag),
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let Some((_, Some(undo))) = own(&view, &path, &stamp).await else {
+    let Some((_, Some(undo))) = find_own_change(&view, &path, &stamp).await else {
         let message = "this change is not the latest any more, so that it is not undone";
         let hint = "the history of the document shows what each change wrote, and goes back to it";
-        return view.failed(&ApiError::new(ErrorCode::Changed, message).hint(hint));
+        return view.error_page(&ApiError::new(ErrorCode::Changed, message).hint(hint));
     };
     let undone = match undo {
-        Undo::Revert(stamp) => reverted(&view, &path, stamp, if_match).await,
-        Undo::Remove => removed(&view, &path, if_match).await,
+        Undo::Revert(stamp) => revert_document(&view, &path, stamp, if_match).await,
+        Undo::Remove => remove_document(&view, &path, if_match).await,
     };
     match undone {
         Ok(written) => {
@@ -167,7 +171,7 @@ pub(super) async fn undo(
             let way = format!("{}?saved={stamp}&undone=true", page_of(&path));
             Redirect::to(&way).into_response()
         }
-        Err(error) => view.failed(&error),
+        Err(error) => view.error_page(&error),
     }
 }
 
@@ -175,24 +179,24 @@ pub(super) async fn undo(
 pub(super) async fn confirm(
     view: View,
     Path(path): Path<String>,
-    Form(Seen { etag }): Form<Seen>,
+    Form(KeepTrialForm { etag }): Form<KeepTrialForm>,
 ) -> Response {
     let request =
         ConfirmTrial { path: path.clone(), if_match: Some(etag), ..ConfirmTrial::default() };
-    match view.ask(request).await {
-        Ok(written) => after(&path, &written),
-        Err(error) => view.failed(&error),
+    match view.call(request).await {
+        Ok(written) => redirect_after_write(&path, &written),
+        Err(error) => view.error_page(&error),
     }
 }
 
 /// Renders a document's active trials: their deadlines, and the values that will be restored.
-pub(super) fn tried(view: &View, document: Option<&StampedDocument>) -> Markup {
-    let words = &view.words().settings;
+pub(super) fn trial_notice(view: &View, document: Option<&StampedDocument>) -> Markup {
+    let words = &view.messages().settings;
     let Some(document) = document.filter(|document| !document.tried.is_empty()) else {
         return Markup::default();
     };
-    let left = |tried: &Tried| view.seconds_until(&tried.until);
-    let ends_soon = document.tried.iter().filter_map(left).any(|left| left <= LOOKED_AT_SECONDS);
+    let left = |tried: &UnconfirmedChange| view.seconds_until(&tried.until);
+    let ends_soon = document.tried.iter().filter_map(left).any(|left| left <= POLL_WINDOW_SECONDS);
     html! {
         // The page polls, so that it shows the restored values when the trial expires.
         div.notice.warned data-again[ends_soon] {
@@ -204,8 +208,8 @@ pub(super) fn tried(view: &View, document: Option<&StampedDocument>) -> Markup {
                         @for field in &tried.fields {
                             dt { (field) }
                             dd {
-                                @if let Some(now) = document.fields.get(field) { del { (text_of(now)) } }
-                                @if let Some(before) = tried.before.get(field) { ins { (text_of(before)) } }
+                                @if let Some(now) = document.fields.get(field) { del { (format_value(now)) } }
+                                @if let Some(before) = tried.before.get(field) { ins { (format_value(before)) } }
                             }
                         }
                     }
@@ -223,38 +227,42 @@ pub(super) fn tried(view: &View, document: Option<&StampedDocument>) -> Markup {
 pub(super) async fn revert(
     view: View,
     Path(path): Path<String>,
-    Form(Meant { stamp }): Form<Meant>,
+    Form(StampForm { stamp }): Form<StampForm>,
 ) -> Response {
-    match reverted(&view, &path, stamp, None).await {
-        Ok(written) => after(&path, &written),
-        Err(error) => view.failed(&error),
+    match revert_document(&view, &path, stamp, None).await {
+        Ok(written) => redirect_after_write(&path, &written),
+        Err(error) => view.error_page(&error),
     }
 }
 
-async fn reverted(
+async fn revert_document(
     view: &View,
     path: &str,
     stamp: String,
     if_match: Option<String>,
-) -> Answer<WriteOutcome> {
+) -> ApiResult<WriteOutcome> {
     let (wait, timeout) = Default::default();
-    view.ask(Revert { path: path.to_owned(), stamp, if_match, wait, timeout }).await
+    view.call(Revert { path: path.to_owned(), stamp, if_match, wait, timeout }).await
 }
 
-async fn removed(view: &View, path: &str, if_match: Option<String>) -> Answer<WriteOutcome> {
+async fn remove_document(
+    view: &View,
+    path: &str,
+    if_match: Option<String>,
+) -> ApiResult<WriteOutcome> {
     let path = path.to_owned();
-    view.ask(RemoveDocument { path, if_match, ..RemoveDocument::default() }).await
+    view.call(RemoveDocument { path, if_match, ..RemoveDocument::default() }).await
 }
 
 /// Shows a confirmation page on GET, and removes the document on POST.
 pub(super) async fn remove(view: View, Path(path): Path<String>) -> Response {
-    if view.is_answer {
-        return match removed(&view, &path, None).await {
-            Ok(written) => after(&path, &written),
-            Err(error) => view.failed(&error),
+    if view.is_form_response {
+        return match remove_document(&view, &path, None).await {
+            Ok(written) => redirect_after_write(&path, &written),
+            Err(error) => view.error_page(&error),
         };
     }
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let title = (words.remove_title)(&path);
     let content = html! {
         (crumbs(&view, &path))
@@ -264,10 +272,10 @@ pub(super) async fn remove(view: View, Path(path): Path<String>) -> Response {
                 div.body { p { (words.remove_means) } }
                 div.foot {
                     button.btn.danger.primary { (title) }
-                    a.btn href=(page_of(&path)) { (view.words().shell.cancel) }
+                    a.btn href=(page_of(&path)) { (view.messages().shell.cancel) }
                 }
             }
         }
     };
-    view.framed(&title, "settings", None, &content)
+    view.page_with_sidebar(&title, "settings", None, &content)
 }

@@ -6,13 +6,13 @@ use maud::{Markup, html};
 use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
 use peerage_api::{ApiError, ErrorCode, values};
 use peerage_model::access::{Area, Resource, Verb};
-use peerage_server::api::{Answer, Due};
+use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
 use super::datacenter::Tab;
-use super::page::{answering, wrong};
+use super::page::{error_notice, with_error_status};
 use super::settings::page_of;
-use super::value::{cut, in_line, text_of};
+use super::value::{format_inline, format_value, truncate};
 use super::view::View;
 
 /// Maximum number of conflicts shown. `VALUE_CHARS_MAX` limits the characters of a value.
@@ -23,13 +23,13 @@ const VALUE_CHARS_MAX: usize = 2000;
 const OTHER: &str = "other";
 
 pub(super) async fn show(view: View) -> Response {
-    page(&view, None, &Choice::default()).await
+    page(&view, None, &ConflictForm::default()).await
 }
 
 /// The form that resolves one conflict.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Choice {
+pub(super) struct ConflictForm {
     path: String,
     field: String,
     /// The stamp of an edit, or [`OTHER`].
@@ -37,9 +37,9 @@ pub(super) struct Choice {
     value: String,
 }
 
-pub(super) async fn settle(view: View, Form(choice): Form<Choice>) -> Response {
-    let settled = match wanted(&choice) {
-        Ok(request) => view.ask(request).await.map(drop),
+pub(super) async fn resolve(view: View, Form(choice): Form<ConflictForm>) -> Response {
+    let settled = match to_request(&choice) {
+        Ok(request) => view.call(request).await.map(drop),
         Err(error) => Err(error),
     };
     match settled {
@@ -49,15 +49,15 @@ pub(super) async fn settle(view: View, Form(choice): Form<Choice>) -> Response {
 }
 
 /// Converts the form to a request. A typed value is valid only if no edit is selected.
-fn wanted(choice: &Choice) -> Answer<SettleConflict> {
-    let Choice { path, field, take, value } = choice.clone();
+fn to_request(choice: &ConflictForm) -> ApiResult<SettleConflict> {
+    let ConflictForm { path, field, take, value } = choice.clone();
     let request = SettleConflict { path, field, ..SettleConflict::default() };
     let refused = |message: String| Err(ApiError::new(ErrorCode::BadRequest, message));
     match (take.as_str(), value.trim()) {
         ("", "") => {
             refused("nothing is chosen: choose one of the values, or type another".to_owned())
         }
-        ("" | OTHER, _) => match values::typed(&value) {
+        ("" | OTHER, _) => match values::parse_cli_value(&value) {
             Ok(value) => Ok(SettleConflict { value: Some(value), ..request }),
             Err(error) => refused(error.to_string()),
         },
@@ -68,31 +68,31 @@ fn wanted(choice: &Choice) -> Answer<SettleConflict> {
     }
 }
 
-async fn page(view: &View, error: Option<&ApiError>, choice: &Choice) -> Response {
-    let listed = view.ask(ListConflicts {}).await;
-    let (list, sight) = match listed.and_then(|list| Ok((list, view.sight()?))) {
+async fn page(view: &View, error: Option<&ApiError>, choice: &ConflictForm) -> Response {
+    let listed = view.call(ListConflicts {}).await;
+    let (list, sight) = match listed.and_then(|list| Ok((list, view.visibility()?))) {
         Ok(found) => found,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let conflicts = list.into_iter().map(Due::make).filter(|conflict| sight.shows(conflict));
+    let conflicts = list.into_iter().map(Lazy::make).filter(|conflict| sight.is_visible(conflict));
     let conflicts: Vec<Conflict> = conflicts.take(SHOWN_MAX).collect();
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let content = html! {
-        @if let Some(error) = error { (wrong(error)) }
+        @if let Some(error) = error { (error_notice(error)) }
         @if conflicts.is_empty() {
             section.panel.nil { h2 { (words.no_conflicts) } p { (words.no_conflicts_how) } }
         } @else {
             p.lead { (words.conflicts_lead) }
-            div.stack { @for conflict in &conflicts { (contest(view, conflict, choice)) } }
+            div.stack { @for conflict in &conflicts { (conflict_panel(view, conflict, choice)) } }
         }
     };
-    answering(error, view.tab(Tab::Conflicts, &Markup::default(), &content).await)
+    with_error_status(error, view.tab_page(Tab::Conflicts, &Markup::default(), &content).await)
 }
 
-fn contest(view: &View, conflict: &Conflict, choice: &Choice) -> Markup {
-    let words = &view.words().settings;
+fn conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm) -> Markup {
+    let words = &view.messages().settings;
     let Conflict { path, field, winner, losers } = conflict;
-    let may_not = view.may_not(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let may_not = view.denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
     let id = format!("{path} {field}");
     let typed = (choice.path == *path && choice.field == *field).then_some(&choice.value);
     html! {
@@ -102,8 +102,8 @@ fn contest(view: &View, conflict: &Conflict, choice: &Choice) -> Markup {
                 input type="hidden" name="path" value=(path);
                 input type="hidden" name="field" value=(field);
                 div.sides {
-                    (side(view, winner, None, &id))
-                    @for loser in losers { (side(view, &loser.edit, Some(&loser.change), &id)) }
+                    (side_panel(view, winner, None, &id))
+                    @for loser in losers { (side_panel(view, &loser.edit, Some(&loser.change), &id)) }
                 }
                 @if may_not.is_none() {
                     div.neither {
@@ -123,8 +123,8 @@ fn contest(view: &View, conflict: &Conflict, choice: &Choice) -> Markup {
 }
 
 /// Renders one side of a conflict. `change` is `None` for the current value.
-fn side(view: &View, edit: &Edit, change: Option<&WrittenChange>, of: &str) -> Markup {
-    let words = &view.words().settings;
+fn side_panel(view: &View, edit: &Edit, change: Option<&WrittenChange>, of: &str) -> Markup {
+    let words = &view.messages().settings;
     let shows = change.is_none();
     let id = format!("{of} {}", edit.stamp);
     html! {
@@ -135,13 +135,13 @@ fn side(view: &View, edit: &Edit, change: Option<&WrittenChange>, of: &str) -> M
             }
             div.body {
                 p.value {
-                    @match &edit.value { Some(value) => (cut(&text_of(value), VALUE_CHARS_MAX)), None => (words.taken_away) }
+                    @match &edit.value { Some(value) => (truncate(&format_value(value), VALUE_CHARS_MAX)), None => (words.taken_away) }
                 }
                 dl.kv {
                     dt { (words.who) } dd { (edit.actor) }
-                    dt { (words.when) } dd { (view.time(&edit.at)) (view.words().shell.comma) ((words.by_clock_of)(&edit.writer)) }
+                    dt { (words.when) } dd { (view.time(&edit.at)) (view.messages().shell.comma) ((words.by_clock_of)(&edit.writer)) }
                     @if let Some(change) = change.filter(|change| change.set.len() > 1) {
-                        dt { (words.along_with) } dd { code { (in_line(&change.set, VALUE_CHARS_MAX)) } }
+                        dt { (words.along_with) } dd { code { (format_inline(&change.set, VALUE_CHARS_MAX)) } }
                     }
                 }
             }

@@ -13,18 +13,18 @@ use peerage_api::node::RenameDataCenter;
 use peerage_api::settings::ListDocuments;
 use peerage_model::access::{Resource, Verb};
 
-use super::crest::drawing;
-use super::page::coded;
+use super::identicon::sprite_icon;
+use super::page::with_inline_code;
 use super::view::View;
 
 /// URL path of the page that creates and lists Join Information.
 pub(super) const JOIN_INFORMATION: &str = "/join-information";
 
 /// Maximum number of events in the activity panel.
-const ACTS_MAX: usize = 6;
+const ACTIVITY_MAX: usize = 6;
 
 /// The event kinds that result from a user's action.
-const ACTS: [&str; 14] = [
+const ACTIVITY_KINDS: [&str; 14] = [
     "settings",
     "access",
     "created",
@@ -83,14 +83,14 @@ impl Tab {
     }
 
     fn name(self, view: &View) -> &'static str {
-        let words = &view.words().shell;
+        let words = &view.messages().shell;
         match self {
             Self::Summary => words.summary,
             Self::Nodes => words.nodes,
-            Self::Guests => view.words().guests.guests,
+            Self::Guests => view.messages().guests.guests,
             Self::Settings => words.settings,
             Self::Conflicts => words.conflicts,
-            Self::Certs => view.words().certs.certs,
+            Self::Certs => view.messages().certs.certs,
             Self::Reachability => words.reachability,
             Self::Permissions => words.permissions,
             Self::Events => words.events,
@@ -127,26 +127,26 @@ impl Tab {
 impl View {
     /// Returns the tabs that the user may see.
     pub(super) fn tabs(&self) -> impl Iterator<Item = Tab> {
-        let shows = |tab: &Tab| self.why_not(tab.verb().on(Resource::Anywhere)).is_none();
+        let shows = |tab: &Tab| self.denial_reason(tab.verb().on(Resource::Anywhere)).is_none();
         Tab::ALL.into_iter().filter(shows)
     }
 
     /// Renders the page of a tab, with `facts` about the cluster below the heading.
-    pub(super) async fn tab(&self, tab: Tab, facts: &Markup, content: &Markup) -> Response {
-        let (datacenter, words) = (self.datacenter(), &self.words().shell);
+    pub(super) async fn tab_page(&self, tab: Tab, facts: &Markup, content: &Markup) -> Response {
+        let (datacenter, words) = (self.datacenter(), &self.messages().shell);
         let conflicts = self.status().await.map_or(0, |status| status.settings.conflicts);
         let invites = [Tab::Summary, Tab::Nodes].contains(&tab)
-            && self.why_not(Verb::INVITE.on(Resource::Anywhere)).is_none();
+            && self.denial_reason(Verb::INVITE.on(Resource::Anywhere)).is_none();
         let renames = tab == Tab::Summary
-            && self.why_not(RenameDataCenter::VERB.on(Resource::Root)).is_none();
+            && self.denial_reason(RenameDataCenter::VERB.on(Resource::Root)).is_none();
         let content = html! {
             header.head {
                 div { h1 { (datacenter) } ul.facts { (facts) } }
                 @if invites || renames {
                     div.acts {
-                        @if renames { a.btn href="/rename" { (self.words().nodes.rename) } }
+                        @if renames { a.btn href="/rename" { (self.messages().nodes.rename) } }
                         @if invites {
-                            a.btn.primary href=(JOIN_INFORMATION) { (drawing("plus", "")) (words.invite) }
+                            a.btn.primary href=(JOIN_INFORMATION) { (sprite_icon("plus", "")) (words.invite) }
                         }
                     }
                 }
@@ -161,11 +161,11 @@ impl View {
             }
             (content)
         };
-        self.framed(tab.name(self), tab.topic(), None, &content)
+        self.page_with_sidebar(tab.name(self), tab.topic(), None, &content)
     }
 
     /// Renders a page with the sidebar tree. `current` is the ID of the member to highlight.
-    pub(super) fn framed(
+    pub(super) fn page_with_sidebar(
         &self,
         title: &str,
         topic: &str,
@@ -174,7 +174,7 @@ impl View {
     ) -> Response {
         let title = format!("{title} · {}", self.datacenter());
         let body = html! {
-            (self.bar(Some(topic)))
+            (self.top_bar(Some(topic)))
             (self.tree(current))
             main #main { (self.banners()) (content) }
             (self.activity())
@@ -184,15 +184,15 @@ impl View {
 
     /// Renders the latest user actions, and how many nodes are in sync.
     fn activity(&self) -> Markup {
-        let words = &self.words().shell;
+        let words = &self.messages().shell;
         let caller = self.asking.who.as_ref().ok();
         let acts = caller.and_then(|caller| {
-            let is_act = |kind: &str| ACTS.contains(&kind);
-            self.agent.latest_events(caller, ACTS_MAX, |event| is_act(event.kind)).ok()
+            let is_act = |kind: &str| ACTIVITY_KINDS.contains(&kind);
+            self.agent.latest_events(caller, ACTIVITY_MAX, |event| is_act(event.kind)).ok()
         });
         let acts = acts.unwrap_or_default();
-        let (held, all) = self.in_step();
-        let glyph = match (held == all, self.is_taken()) {
+        let (held, all) = self.sync_counts();
+        let glyph = match (held == all, self.is_syncing()) {
             (true, _) => "pass",
             (_, true) => "turning",
             _ => "stale",
@@ -203,7 +203,7 @@ impl View {
                     b { (words.activity) }
                     @if all > 0 { span.s.(glyph) { ((words.in_step)(held, all)) } }
                     span.latest.soft lang="en" {
-                        @if let Some(latest) = acts.first() { (coded(&latest.message)) }
+                        @if let Some(latest) = acts.first() { (with_inline_code(&latest.message)) }
                     }
                 }
                 @if acts.is_empty() {
@@ -213,8 +213,8 @@ impl View {
                         tbody {
                             @for act in &acts {
                                 tr data-key=(act.id) {
-                                    td { time datetime=(act.at) { (clock(&act.at)) } }
-                                    td { (coded(&act.message)) }
+                                    td { time datetime=(act.at) { (time_of_day(&act.at)) } }
+                                    td { (with_inline_code(&act.message)) }
                                 }
                             }
                         }
@@ -226,6 +226,6 @@ impl View {
 }
 
 /// Extracts `HH:MM:SS` from an RFC 3339 time.
-pub(super) fn clock(rfc3339: &str) -> &str {
+pub(super) fn time_of_day(rfc3339: &str) -> &str {
     rfc3339.get(11..19).unwrap_or(rfc3339)
 }

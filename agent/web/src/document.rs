@@ -15,19 +15,21 @@ use peerage_api::{ApiError, ErrorCode, Span};
 use peerage_crdt::Field;
 use peerage_model::access::{Area, Resource, Verb};
 use peerage_model::settings::{Section, TYPE, is_secret};
-use peerage_server::api::Answer;
+use peerage_server::api::ApiResult;
 use peerage_types::sealing::is_sealed;
 
-use super::change::{TRY_SECONDS, Written, after, current, receipt, tried};
+use super::change::{
+    AfterWriteQuery, TRY_SECONDS, fetch_document, receipt, redirect_after_write, trial_notice,
+};
 use super::datacenter::Tab;
-use super::page::{answering, panel, wrong};
-use super::section::{self, Offer, text_of_field, typed_in_form};
+use super::page::{error_notice, panel, with_error_status};
+use super::section::{self, FormSchema, format_field, parse_form_value};
 use super::settings::{crumbs, page_of};
-use super::value::{HIDDEN, cut};
+use super::value::{HIDDEN, truncate};
 use super::view::View;
 
 /// Number of blank rows for new fields.
-const FURTHER_ROWS: usize = 8;
+const BLANK_ROWS: usize = 8;
 
 /// Length in characters above which a value gets a textarea.
 const LONG_CHARS: usize = 60;
@@ -40,14 +42,14 @@ const VALUES_BYTES_MAX: usize = 256 * 1024;
 pub(super) async fn show(
     view: View,
     Path(path): Path<String>,
-    Query(written): Query<Written>,
+    Query(written): Query<AfterWriteQuery>,
 ) -> Response {
-    let document = match current(&view, &path).await {
+    let document = match fetch_document(&view, &path).await {
         Ok(document) => document,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
     let rows = document.iter().flat_map(|document| &document.fields);
-    let row = |(field, value): (&String, _)| Row::of(field, &text_of_field(&path, field, value));
+    let row = |(field, value): (&String, _)| Row::of(field, &format_field(&path, field, value));
     let rows: Vec<Row> = rows.map(row).collect();
     let receipt = receipt(&view, &path, &written).await.unwrap_or_default();
     page(&view, &path, document.as_ref(), &rows, None, &receipt).await
@@ -82,7 +84,7 @@ impl Row {
 }
 
 /// Parses a submitted form into its rows and its other fields.
-pub(super) fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
+pub(super) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
     let (mut rows, mut others) = (Vec::<Row>::new(), BTreeMap::new());
     for (name, text) in fields {
         let text = text.replace("\r\n", "\n");
@@ -98,7 +100,7 @@ pub(super) fn sent(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String,
 }
 
 /// Returns a row for each field of the schema, in form order, followed by the remaining rows.
-pub(super) fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
+pub(super) fn rows_with_schema(rows: &[Row], offer: &FormSchema) -> Vec<Row> {
     let of = |name: &str| rows.iter().find(|row| row.field == name).cloned();
     let named: Vec<Row> = offer.names().map(|name| of(name).unwrap_or(Row::of(name, ""))).collect();
     let others = rows.iter().filter(|row| !named.iter().any(|named| named.field == row.field));
@@ -106,12 +108,15 @@ pub(super) fn offered(rows: &[Row], offer: &Offer) -> Vec<Row> {
 }
 
 /// Returns the fields that the changed rows set and unset.
-pub(super) fn wanted(path: &str, rows: &[Row]) -> Answer<(Fields, Vec<String>)> {
+pub(super) fn changed_fields(path: &str, rows: &[Row]) -> ApiResult<(Fields, Vec<String>)> {
     let refused = |message| Err(ApiError::new(ErrorCode::BadRequest, message));
     let (mut set, mut unset) = (Fields::new(), Vec::new());
     for row in rows.iter().filter(|row| row.is_changed()) {
         if row.field.is_empty() {
-            return refused(format!("the value {:?} has no field: name one", cut(&row.value, 40)));
+            return refused(format!(
+                "the value {:?} has no field: name one",
+                truncate(&row.value, 40)
+            ));
         }
         if let Err(error) = Field::named(&row.field) {
             return refused(error.to_string());
@@ -120,7 +125,7 @@ pub(super) fn wanted(path: &str, rows: &[Row]) -> Answer<(Fields, Vec<String>)> 
             unset.push(row.field.clone());
             continue;
         }
-        let value = match typed_in_form(path, &row.field, &row.value) {
+        let value = match parse_form_value(path, &row.field, &row.value) {
             Ok(value) => value,
             Err(error) => return refused(format!("{}: {error}", row.field)),
         };
@@ -137,12 +142,12 @@ pub(super) async fn save(
     Path(path): Path<String>,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
-    let document = match current(&view, &path).await {
+    let document = match fetch_document(&view, &path).await {
         Ok(document) => document,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let (rows, others) = sent(fields);
-    let (set, unset) = match wanted(&path, &rows) {
+    let (rows, others) = parse_rows(fields);
+    let (set, unset) = match changed_fields(&path, &rows) {
         Ok(wanted) => wanted,
         Err(error) => {
             let none = Markup::default();
@@ -150,14 +155,14 @@ pub(super) async fn save(
         }
     };
     if others.contains_key("again") || (set.is_empty() && unset.is_empty()) {
-        let words = &view.words().settings;
-        let said = html! {
+        let words = &view.messages().settings;
+        let notice = html! {
             @if !others.contains_key("again") { p.soft role="status" { (words.unchanged) } }
         };
-        return page(&view, &path, document.as_ref(), &rows, None, &said).await;
+        return page(&view, &path, document.as_ref(), &rows, None, &notice).await;
     }
     let is_overtaken =
-        |row: &Row| row.is_changed() && now(&path, document.as_ref(), row) != row.before();
+        |row: &Row| row.is_changed() && stored_text(&path, document.as_ref(), row) != row.before();
     let is_seen = ["seen", "try"].iter().any(|button| others.contains_key(*button));
     if !is_seen || rows.iter().any(is_overtaken) {
         return preview(&view, &path, document.as_ref(), &rows, None).await;
@@ -166,11 +171,11 @@ pub(super) async fn save(
     let try_for = others.contains_key("try").then(|| Span::seconds(TRY_SECONDS));
     let request =
         SetFields { path: path.clone(), set, unset, if_match, try_for, ..SetFields::default() };
-    match view.ask(request).await {
-        Ok(written) => after(&path, &written),
+    match view.call(request).await {
+        Ok(written) => redirect_after_write(&path, &written),
         // Another write came first.
         Err(error) if error.code == ErrorCode::Changed => {
-            let document = current(&view, &path).await.ok().flatten();
+            let document = fetch_document(&view, &path).await.ok().flatten();
             preview(&view, &path, document.as_ref(), &rows, None).await
         }
         Err(error) => preview(&view, &path, document.as_ref(), &rows, Some(&error)).await,
@@ -185,11 +190,11 @@ async fn page(
     error: Option<&ApiError>,
     receipt: &Markup,
 ) -> Response {
-    let words = &view.words().settings;
-    let may_not = view.may_not(Verb::modify(Area::Settings).on(Resource::Setting(path)));
-    let contested = view.contested(path).await;
+    let words = &view.messages().settings;
+    let may_not = view.denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let contested = view.conflicting_fields(path).await;
     let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
-        && view.why_not(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
+        && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
     let withheld = super::approval::notice(view, path).await;
     let facts = html! {
         @match document {
@@ -221,40 +226,40 @@ async fn page(
         }
         div.stack {
             (receipt)
-            @if let Some(error) = error { (wrong(error)) }
-            (section::unfit(view, document))
+            @if let Some(error) = error { (error_notice(error)) }
+            (section::violations_notice(view, document))
             (withheld)
-            (tried(view, document))
+            (trial_notice(view, document))
             @if !contested.is_empty() {
                 div.notice.warned {
                     i.g.conflict aria-hidden="true" {}
                     div {
                         p { ((words.contested)(&contested.join(", "))) }
-                        p { a href=(Tab::Conflicts.path()) { (view.words().shell.conflicts) } }
+                        p { a href=(Tab::Conflicts.path()) { (view.messages().shell.conflicts) } }
                     }
                 }
             }
             @match may_not {
-                Some(why) => (reading(view, rows, &why)),
-                None if is_large(rows) => {
-                    (reading(view, rows, &html! { p.soft { (words.too_large) } }))
+                Some(why) => (read_only_panel(view, rows, &why)),
+                None if is_too_large(rows) => {
+                    (read_only_panel(view, rows, &html! { p.soft { (words.too_large) } }))
                 }
                 None => (form(view, path, document, rows, &contested)),
             }
         }
     };
-    answering(error, view.framed(path, "settings", None, &content))
+    with_error_status(error, view.page_with_sidebar(path, "settings", None, &content))
 }
 
 /// Returns whether a document is too large for a form.
-fn is_large(rows: &[Row]) -> bool {
+fn is_too_large(rows: &[Row]) -> bool {
     let known = || rows.iter().filter_map(|row| row.was.as_ref());
     known().count() > ROWS_MAX || known().map(String::len).sum::<usize>() > VALUES_BYTES_MAX
 }
 
 /// Renders the fields read-only, with the reason.
-fn reading(view: &View, rows: &[Row], why: &Markup) -> Markup {
-    let words = &view.words().settings;
+fn read_only_panel(view: &View, rows: &[Row], why: &Markup) -> Markup {
+    let words = &view.messages().settings;
     panel(
         words.fields,
         &html! {
@@ -271,7 +276,7 @@ fn form(
     rows: &[Row],
     contested: &[String],
 ) -> Markup {
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let secret = |field: &str| {
         let stored = document.and_then(|document| document.fields.get(field));
         match stored.is_some_and(is_sealed) {
@@ -280,14 +285,14 @@ fn form(
         }
     };
     let type_of = rows.iter().find(|row| row.field == TYPE).map(|row| row.value.as_str());
-    let offer = Offer::of(path, type_of);
+    let offer = FormSchema::of(path, type_of);
     let rows = match &offer {
-        Some(offer) => offered(rows, offer),
+        Some(offer) => rows_with_schema(rows, offer),
         None => rows.to_vec(),
     };
     let further = rows.iter().filter(|row| row.was.is_none());
     let blank = Row::default();
-    let blanks = if offer.is_some() { 0 } else { FURTHER_ROWS };
+    let blanks = if offer.is_some() { 0 } else { BLANK_ROWS };
     let further = further.chain(std::iter::repeat_n(&blank, blanks));
     html! {
         form.panel method="post" action=(page_of(path)) {
@@ -295,7 +300,7 @@ fn form(
             div.body.fields {
                 @for row in &rows {
                     @if let Some(was) = &row.was {
-                        (known(view, row, was, contested.contains(&row.field), offer.as_ref(), secret(&row.field)))
+                        (field_input(view, row, was, contested.contains(&row.field), offer.as_ref(), secret(&row.field)))
                     }
                 }
                 @for (index, row) in further.enumerate() {
@@ -324,18 +329,18 @@ fn form(
 
 /// Renders the input for an existing or schema-defined field. Live updates leave it alone while the
 /// user types.
-pub(super) fn known(
+pub(super) fn field_input(
     view: &View,
     row: &Row,
     was: &str,
     is_contested: bool,
-    offer: Option<&Offer>,
+    offer: Option<&FormSchema>,
     secret: Option<&str>,
 ) -> Markup {
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let id = format!("field-{}", row.field);
     let choices = offer.and_then(|offer| offer.choices(view, &id, &row.field, &row.value));
-    let has_lines = offer.is_some_and(|offer| offer.has_lines(&row.field));
+    let has_lines = offer.is_some_and(|offer| offer.is_multiline(&row.field));
     let example =
         offer.map(|offer| offer.example(&row.field)).filter(|example| !example.is_empty());
     html! {
@@ -367,14 +372,14 @@ pub(super) fn known(
 }
 
 /// Returns the stored value of a row's field as text, or an empty string if it is unset.
-fn now(path: &str, document: Option<&StampedDocument>, row: &Row) -> String {
+fn stored_text(path: &str, document: Option<&StampedDocument>, row: &Row) -> String {
     let value = document.and_then(|document| document.fields.get(&row.field));
-    value.map(|value| text_of_field(path, &row.field, value)).unwrap_or_default()
+    value.map(|value| format_field(path, &row.field, value)).unwrap_or_default()
 }
 
 /// Returns whether a mistake in this document can disconnect hosts, in which case a trial is the
 /// default.
-fn cuts_off(path: &str) -> bool {
+fn can_disconnect_hosts(path: &str) -> bool {
     Section::of(path).is_some_and(|section| section.name.starts_with("network"))
 }
 
@@ -386,15 +391,15 @@ async fn preview(
     rows: &[Row],
     error: Option<&ApiError>,
 ) -> Response {
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let changed: Vec<&Row> = rows.iter().filter(|row| row.is_changed()).collect();
-    let contested = view.contested(path).await;
-    let now = |row: &Row| now(path, document, row);
+    let contested = view.conflicting_fields(path).await;
+    let now = |row: &Row| stored_text(path, document, row);
     let content = html! {
         (crumbs(view, path))
         header.head { h1 { (path) } }
         div.stack {
-            @if let Some(error) = error { (wrong(error)) }
+            @if let Some(error) = error { (error_notice(error)) }
             form.panel method="post" action=(page_of(path)) {
                 header { h2 { (words.would_change) } }
                 div.body {
@@ -423,8 +428,8 @@ async fn preview(
                     }
                 }
                 div.foot {
-                    @let save = (words.save)(view.current().count());
-                    @if cuts_off(path) {
+                    @let save = (words.save)(view.current_members().count());
+                    @if can_disconnect_hosts(path) {
                         button.btn.primary name="try" value="true" { (words.try_out) }
                         button.btn name="seen" value="true" { (save) }
                     } @else {
@@ -436,5 +441,5 @@ async fn preview(
             }
         }
     };
-    answering(error, view.framed(path, "settings", None, &content))
+    with_error_status(error, view.page_with_sidebar(path, "settings", None, &content))
 }

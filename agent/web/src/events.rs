@@ -7,22 +7,22 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::events::Event;
 use peerage_api::text::url_encoded;
-use peerage_server::api::Happening;
+use peerage_server::api::FeedEvent;
 use serde::Deserialize;
 
 use super::datacenter::Tab;
 use super::filter::Filter;
-use super::summary::happened;
+use super::summary::event_row;
 use super::view::View;
 
 /// The keys that the filter supports.
 const KEYS: [&str; 2] = ["kind", "node"];
 
 /// Number of events shown initially, and added by each request for older ones.
-const SHOWN: usize = 100;
+const PAGE_SIZE: usize = 100;
 
 /// Event kinds in the group of problems. The other groups follow.
-const TROUBLE: [&str; 4] = ["suspect", "down", "sign-in-failed", "duplicate"];
+const PROBLEMS: [&str; 4] = ["suspect", "down", "sign-in-failed", "duplicate"];
 const NODES: [&str; 13] = [
     "joined",
     "left",
@@ -43,7 +43,7 @@ const RIGHTS: [&str; 3] = ["access", "signed-in", "sign-in-failed"];
 /// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct EventListQuery {
     /// The filter.
     q: String,
     /// The selected group of event kinds.
@@ -52,11 +52,11 @@ pub(super) struct Wanted {
     most: Option<usize>,
 }
 
-pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
-    let filter = Filter::read(&wanted.q, &KEYS);
-    let fits = |event: &Happening| {
-        is_of(&wanted.of, event)
-            && filter.fits(
+pub(super) async fn show(view: View, Query(query): Query<EventListQuery>) -> Response {
+    let filter = Filter::parse(&query.q, &KEYS);
+    let fits = |event: &FeedEvent| {
+        is_in_group(&query.of, event)
+            && filter.matches(
                 || format!("{} {}", event.kind, event.message),
                 |key| match key {
                     "kind" => event.kind.to_owned(),
@@ -64,52 +64,52 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
                 },
             )
     };
-    let most = wanted.most.unwrap_or(SHOWN).clamp(1, 4096);
+    let most = query.most.unwrap_or(PAGE_SIZE).clamp(1, 4096);
     let latest = match &view.asking.who {
         Ok(caller) => view.agent.latest_events(caller, most, fits),
         Err(_) => Ok(Vec::new()),
     };
     let events = match latest {
         Ok(events) => events,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().events;
+    let words = &view.messages().events;
     let content = html! {
         section.panel {
             form.tools role="search" {
-                input type="hidden" name="of" value=(wanted.of);
+                input type="hidden" name="of" value=(query.of);
                 div.query {
-                    input type="search" name="q" value=(wanted.q) placeholder=(words.filter)
+                    input type="search" name="q" value=(query.q) placeholder=(words.filter)
                         aria-label=(words.filter_label) spellcheck="false";
                 }
-                button.btn { (view.words().nodes.apply) }
-                (kinds(&view, &wanted))
+                button.btn { (view.messages().nodes.apply) }
+                (group_links(&view, &query))
             }
             @if events.is_empty() {
                 div.nil { h2 { (words.none) } p { (words.since) } }
             } @else {
                 // New events are held back behind this button while the user is reading.
                 button.more-new type="button" hidden data-new=(words.new) {}
-                div lang="en" { (days(&events)) }
+                div lang="en" { (events_by_day(&events)) }
             }
             div.foot {
                 span.why { (words.since) }
                 @if events.len() == most {
                     a.push href={
-                        (Tab::Events.path()) "?q=" (url_encoded(&wanted.q, false))
-                        "&of=" (url_encoded(&wanted.of, false)) "&most=" (most + SHOWN)
+                        (Tab::Events.path()) "?q=" (url_encoded(&query.q, false))
+                        "&of=" (url_encoded(&query.of, false)) "&most=" (most + PAGE_SIZE)
                     } { (words.older) }
                 }
             }
         }
     };
     let facts = html! { li { ((words.fact)(&view.agent.names().0)) } };
-    view.tab(Tab::Events, &facts, &content).await
+    view.tab_page(Tab::Events, &facts, &content).await
 }
 
-fn is_of(group: &str, event: &Happening) -> bool {
+fn is_in_group(group: &str, event: &FeedEvent) -> bool {
     match group {
-        "trouble" => TROUBLE.contains(&event.kind) || event.data["notice"] == "begins",
+        "trouble" => PROBLEMS.contains(&event.kind) || event.data["notice"] == "begins",
         "nodes" => NODES.contains(&event.kind),
         "settings" => event.kind == "settings",
         "rights" => RIGHTS.contains(&event.kind),
@@ -117,11 +117,11 @@ fn is_of(group: &str, event: &Happening) -> bool {
     }
 }
 
-fn kinds(view: &View, wanted: &Wanted) -> Markup {
-    let words = &view.words().events;
+fn group_links(view: &View, query: &EventListQuery) -> Markup {
+    let words = &view.messages().events;
     let groups = [
         ("", words.all),
-        ("trouble", words.trouble),
+        ("trouble", words.problems),
         ("nodes", words.nodes),
         ("settings", words.settings),
         ("rights", words.rights),
@@ -129,15 +129,15 @@ fn kinds(view: &View, wanted: &Wanted) -> Markup {
     html! {
         nav.sub.flat aria-label=(words.filter_label) {
             @for (group, name) in groups {
-                a href={ (Tab::Events.path()) "?of=" (group) "&q=" (url_encoded(&wanted.q, false)) }
-                    aria-current=[(wanted.of == group).then_some("page")] { (name) }
+                a href={ (Tab::Events.path()) "?of=" (group) "&q=" (url_encoded(&query.q, false)) }
+                    aria-current=[(query.of == group).then_some("page")] { (name) }
             }
         }
     }
 }
 
 /// Renders events grouped by day, newest first.
-fn days(events: &[Event]) -> Markup {
+fn events_by_day(events: &[Event]) -> Markup {
     let mut days: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
     for event in events {
         days.entry(event.at.get(..10).unwrap_or_default()).or_default().push(event);
@@ -146,7 +146,7 @@ fn days(events: &[Event]) -> Markup {
         @for (day, events) in days.iter().rev() {
             section data-key=(day) {
                 p.day { (day) " UTC" }
-                ol.ev data-calm { @for event in events { (happened(event)) } }
+                ol.ev data-calm { @for event in events { (event_row(event)) } }
             }
         }
     }

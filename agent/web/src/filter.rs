@@ -10,7 +10,7 @@ pub(super) struct Filter<'f>(Vec<(Option<&'f str>, String)>);
 
 impl<'f> Filter<'f> {
     /// Parses a filter. Only `keys` form pairs, and anything else is a plain word.
-    pub(super) fn read(text: &'f str, keys: &[&str]) -> Self {
+    pub(super) fn parse(text: &'f str, keys: &[&str]) -> Self {
         let part = |word: &'f str| match word.split_once(':') {
             Some((key, value)) if keys.contains(&key) && !value.is_empty() => {
                 (Some(key), value.to_lowercase())
@@ -22,7 +22,7 @@ impl<'f> Filter<'f> {
 
     /// Returns whether an item matches. `text` returns its searchable text, and `of` its value for
     /// a key. Values match by prefix and words by substring, ignoring case.
-    pub(super) fn fits(&self, text: impl Fn() -> String, of: impl Fn(&str) -> String) -> bool {
+    pub(super) fn matches(&self, text: impl Fn() -> String, of: impl Fn(&str) -> String) -> bool {
         let all = OnceCell::new();
         self.0.iter().all(|(key, wanted)| match key {
             Some(key) => of(key).to_lowercase().starts_with(wanted),
@@ -41,10 +41,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_words_and_pairs_must_fit() {
+    fn all_words_and_pairs_must_match() {
         let fits = |text: &str| {
             let all = || "PVE-7 [2001:db8::7]:4747".to_owned();
-            Filter::read(text, &["state"]).fits(all, |_| "alive".to_owned())
+            Filter::parse(text, &["state"]).matches(all, |_| "alive".to_owned())
         };
         for fitting in ["", "pve", "state:al", "state:alive 7", "2001:db8::7", "state:ALIVE pve-7"]
         {

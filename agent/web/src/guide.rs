@@ -7,12 +7,12 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_guide::{TOPICS, Topic};
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag};
 
-use super::page::{Width, coded};
+use super::page::{Width, with_inline_code};
 use super::view::View;
 
 /// Shows the table of contents.
 pub(super) async fn contents(view: View) -> Response {
-    let title = view.words().shell.guide;
+    let title = view.messages().shell.guide;
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
@@ -20,7 +20,7 @@ pub(super) async fn contents(view: View) -> Response {
                 dl.body.topics {
                     @for topic in TOPICS {
                         dt { a href={ "/guide/" (topic.name) } { (topic.title()) } }
-                        dd { (coded(topic.about())) }
+                        dd { (with_inline_code(topic.about())) }
                     }
                 }
             }
@@ -34,24 +34,24 @@ pub(super) async fn topic(view: View, Path(name): Path<String>) -> Response {
     let Some(topic) = Topic::named(&name) else {
         let message = format!("the guide has no topic {name:?}");
         let error = ApiError::new(ErrorCode::NotFound, message);
-        return view.failed(&error.hint("/guide lists what there is"));
+        return view.error_page(&error.hint("/guide lists what there is"));
     };
     let content = html! {
         div.guide {
-            nav.sub aria-label=(view.words().shell.guide) {
+            nav.sub aria-label=(view.messages().shell.guide) {
                 @for other in TOPICS {
                     a href={ "/guide/" (other.name) }
                         aria-current=[(*other == topic).then_some("page")] { (other.title()) }
                 }
             }
-            article lang="en" { (rendered(topic.text)) }
+            article lang="en" { (render_markdown(topic.text)) }
         }
     };
     view.page(topic.title(), Width::Wide, &content)
 }
 
 /// Renders Markdown as HTML. The text is trusted, but raw HTML in it is dropped anyway.
-fn rendered(text: &str) -> Markup {
+fn render_markdown(text: &str) -> Markup {
     let events = Parser::new_ext(text, Options::ENABLE_TABLES).filter_map(|event| match event {
         Event::Html(_) | Event::InlineHtml(_) => None,
         // Drop the fence's info string, which only marks blocks for the tests to run.

@@ -6,13 +6,13 @@ use maud::{Markup, html};
 use peerage_api::settings::{Fields, GetDocument, GetHistory, HistoryEntry};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
-use peerage_server::api::Due;
+use peerage_server::api::Lazy;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::page::{panel, wrong};
+use super::page::{error_notice, panel};
 use super::settings::{crumbs, page_of};
-use super::value::text_of;
+use super::value::format_value;
 use super::view::View;
 
 /// Maximum number of changes listed, newest first.
@@ -21,7 +21,7 @@ const SHOWN_MAX: usize = 500;
 /// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct HistoryQuery {
     /// The stamp of the selected change. `None` selects the latest.
     at: Option<String>,
 }
@@ -29,17 +29,17 @@ pub(super) struct Wanted {
 pub(super) async fn show(
     view: View,
     Path(path): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(query): Query<HistoryQuery>,
 ) -> Response {
-    let made = match view.ask(GetHistory { path: path.clone() }).await {
-        Ok(entries) => entries.into_iter().map(Due::make),
-        Err(error) => return view.failed(&error),
+    let made = match view.call(GetHistory { path: path.clone() }).await {
+        Ok(entries) => entries.into_iter().map(Lazy::make),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     // Values may be large, so keep them only for the selected change.
     let (mut entries, mut chosen) = (Vec::new(), None);
     for mut entry in made.take(SHOWN_MAX) {
-        if wanted.at.as_ref().is_none_or(|at| *at == entry.stamp) && chosen.is_none() {
+        if query.at.as_ref().is_none_or(|at| *at == entry.stamp) && chosen.is_none() {
             chosen = Some(entry.clone());
         }
         entry.set.values_mut().for_each(|value| *value = Value::Null);
@@ -59,27 +59,27 @@ pub(super) async fn show(
                 header { h2 { (words.history) } span.soft { (words.newest_first) } }
                 ol.line-up {
                     @for (index, entry) in entries.iter().enumerate() {
-                        (line(&view, &path, &entries[..index], entry, is_chosen(entry)))
+                        (entry_item(&view, &path, &entries[..index], entry, is_chosen(entry)))
                     }
                 }
             }
             @if let Some(entry) = chosen {
-                div.w7.stack { (wrote(&view, entry)) (going_back(&view, &path, entry).await) }
+                div.w7.stack { (change_panel(&view, entry)) (revert_panel(&view, &path, entry).await) }
             }
         }
     };
-    view.framed(&title, "settings", None, &content)
+    view.page_with_sidebar(&title, "settings", None, &content)
 }
 
 /// Renders one history entry. `newer` holds the entries that came after it.
-fn line(
+fn entry_item(
     view: &View,
     path: &str,
     newer: &[HistoryEntry],
     entry: &HistoryEntry,
     is_chosen: bool,
 ) -> Markup {
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let is_written_since = |field: &&String| {
         newer.iter().any(|later| later.set.contains_key(*field) || later.unset.contains(field))
     };
@@ -99,22 +99,22 @@ fn line(
             a href=(way) { @if entry.removed { (words.removed) } @else { (fields.join(", ")) } }
             @if let Some(tag) = tag { " " span.tag { (tag) } }
             br;
-            span.soft.small { (view.time(&entry.at)) (view.words().shell.comma) ((words.by_on)(&entry.actor, &entry.writer)) }
+            span.soft.small { (view.time(&entry.at)) (view.messages().shell.comma) ((words.by_on)(&entry.actor, &entry.writer)) }
         }
     }
 }
 
-fn wrote(view: &View, entry: &HistoryEntry) -> Markup {
-    let words = &view.words().settings;
+fn change_panel(view: &View, entry: &HistoryEntry) -> Markup {
+    let words = &view.messages().settings;
     panel(
         words.wrote,
         &html! {
             dl.kv {
-                dt { (words.when) } dd { (view.time(&entry.at)) (view.words().shell.comma) ((words.by_clock_of)(&entry.writer)) }
+                dt { (words.when) } dd { (view.time(&entry.at)) (view.messages().shell.comma) ((words.by_clock_of)(&entry.writer)) }
                 dt { (words.who) } dd { (entry.actor) }
             }
             dl.diff {
-                @for (field, value) in &entry.set { dt { (field) } dd { ins { (text_of(value)) } } }
+                @for (field, value) in &entry.set { dt { (field) } dd { ins { (format_value(value)) } } }
                 @for field in &entry.unset { dt { (field) } dd { del { (words.unset) } } }
             }
             @if entry.removed { p { (words.removed) } }
@@ -126,15 +126,15 @@ fn wrote(view: &View, entry: &HistoryEntry) -> Markup {
 }
 
 /// Renders a preview of reverting the document to its state after `entry`.
-async fn going_back(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
-    let words = &view.words().settings;
+async fn revert_panel(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
+    let words = &view.messages().settings;
     let read = async |at: Option<String>| {
         let request = GetDocument { path: path.to_owned(), at, ..GetDocument::default() };
-        view.ask(request).await.map(|document| document.make().fields)
+        view.call(request).await.map(|document| document.make().fields)
     };
     let then = match read(Some(entry.stamp.clone())).await {
         Ok(then) => then,
-        Err(error) => return wrong(&error),
+        Err(error) => return error_notice(&error),
     };
     let now = read(None).await.unwrap_or_default();
     if now == then {
@@ -144,13 +144,13 @@ async fn going_back(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
         section.panel {
             header { h2 { (words.as_then) } }
             div.body {
-                (difference(&now, &then))
-                @match view.may_not(Verb::modify(Area::Settings).on(Resource::Setting(path))) {
+                (field_diff(&now, &then))
+                @match view.denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path))) {
                     Some(why) => (why),
                     None => p.small.soft { (words.revert_means) },
                 }
             }
-            @if view.why_not(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none() {
+            @if view.denial_reason(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none() {
                 form.foot method="post" action={ "/revert/" (url_encoded(path, true)) } {
                     input type="hidden" name="stamp" value=(entry.stamp);
                     button.btn.primary { (words.revert) }
@@ -161,7 +161,7 @@ async fn going_back(view: &View, path: &str, entry: &HistoryEntry) -> Markup {
 }
 
 /// Renders the fields that differ, with their current and their restored values.
-fn difference(now: &Fields, then: &Fields) -> Markup {
+fn field_diff(now: &Fields, then: &Fields) -> Markup {
     let mut names: Vec<&String> = now.keys().chain(then.keys()).collect();
     names.sort();
     names.dedup();
@@ -171,8 +171,8 @@ fn difference(now: &Fields, then: &Fields) -> Markup {
             @for name in names {
                 dt { (name) }
                 dd {
-                    @if let Some(value) = now.get(name) { del { (text_of(value)) } }
-                    @if let Some(value) = then.get(name) { ins { (text_of(value)) } }
+                    @if let Some(value) = now.get(name) { del { (format_value(value)) } }
+                    @if let Some(value) = then.get(name) { ins { (format_value(value)) } }
                 }
             }
         }

@@ -6,34 +6,34 @@ use peerage_api::ApiError;
 use peerage_api::node::{IdentityReset, ResetIdentity};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::page::{Width, answering, wrong};
+use super::page::{Width, error_notice, with_error_status};
 use super::view::View;
 
 /// URL path of the page.
 pub(super) const PATH: &str = "/new-identity";
 
 /// Shows the confirmation form.
-pub(super) async fn ask(view: View) -> Response {
+pub(super) async fn show(view: View) -> Response {
     match view.agent.names().1 {
         // A member has to leave first.
         Some(_) => Redirect::to("/").into_response(),
-        None => asking(&view, None),
+        None => confirm_page(&view, None),
     }
 }
 
-pub(super) async fn take(view: View) -> Response {
-    match view.ask(ResetIdentity { identity: true }).await {
-        Ok(reset) => taken(&view, &reset),
-        Err(error) => asking(&view, Some(&error)),
+pub(super) async fn reset(view: View) -> Response {
+    match view.call(ResetIdentity { identity: true }).await {
+        Ok(reset) => result_page(&view, &reset),
+        Err(error) => confirm_page(&view, Some(&error)),
     }
 }
 
-fn asking(view: &View, error: Option<&ApiError>) -> Response {
-    let words = &view.words().start;
+fn confirm_page(view: &View, error: Option<&ApiError>) -> Response {
+    let words = &view.messages().start;
     let content = html! {
         div.stack {
-            @if let Some(error) = error { (wrong(error)) }
-            @match view.may_not(Verb::modify(Area::Node).on(Resource::ThisNode)) {
+            @if let Some(error) = error { (error_notice(error)) }
+            @match view.denied_notice(Verb::modify(Area::Node).on(Resource::ThisNode)) {
                 Some(why) => (why),
                 None => {
                     form.panel method="post" action=(PATH) {
@@ -44,26 +44,26 @@ fn asking(view: &View, error: Option<&ApiError>) -> Response {
                         }
                         div.foot {
                             button.btn.danger.primary { (words.take_identity) }
-                            a.btn href="/" { (view.words().shell.cancel) }
+                            a.btn href="/" { (view.messages().shell.cancel) }
                         }
                     }
                 }
             }
         }
     };
-    answering(error, view.page(words.take_identity, Width::Narrow, &content))
+    with_error_status(error, view.page(words.take_identity, Width::Narrow, &content))
 }
 
 /// Renders the result. The agent restarts with the new identity right afterwards.
-fn taken(view: &View, reset: &IdentityReset) -> Response {
-    let words = &view.words().start;
+fn result_page(view: &View, reset: &IdentityReset) -> Response {
+    let words = &view.messages().start;
     let content = html! {
         div.stack {
             header.head { h1 { (words.identity_taken) } }
             section.panel {
                 div.body {
-                    p { (words.sign_in_anew) }
-                    div.cmd { code #command { "peerage ui" } (view.copying("command")) }
+                    p { (words.sign_in_again) }
+                    div.cmd { code #command { "peerage ui" } (view.copy_button("command")) }
                     dl.kv {
                         @if let Some(backup) = &reset.backup {
                             dt { (words.former_data) } dd { code { (backup) } }

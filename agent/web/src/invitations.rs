@@ -8,23 +8,26 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Resource, Verb};
 use serde::Deserialize;
 
-use super::crest::named;
 use super::datacenter::{JOIN_INFORMATION as PATH, Tab};
-use super::page::{answering, check, coded, field, panel, sentence, short, wrong};
-use super::qr::code_of;
+use super::identicon::node_label;
+use super::page::{
+    checkbox, error_notice, field, panel, short_id, to_sentence, with_error_status,
+    with_inline_code,
+};
+use super::qr::render_qr;
 use super::view::View;
 
 /// Number of recently joined members shown.
 const JOINED_MAX: usize = 5;
 
 pub(super) async fn show(view: View) -> Response {
-    page(&view, &Wish::default(), None, None).await
+    page(&view, &InviteForm::default(), None, None).await
 }
 
 /// The form for a new invitation. An empty field means the default.
 #[derive(Deserialize)]
 #[serde(default)]
-pub(super) struct Wish {
+pub(super) struct InviteForm {
     ttl: String,
     uses: String,
     names: String,
@@ -32,15 +35,15 @@ pub(super) struct Wish {
     apart: Option<bool>,
 }
 
-impl Default for Wish {
+impl Default for InviteForm {
     fn default() -> Self {
         let (ttl, uses) = ("24h".to_owned(), "1".to_owned());
         Self { ttl, uses, names: String::new(), strict: None, apart: None }
     }
 }
 
-impl Wish {
-    fn read(&self) -> Result<CreateInvite, ApiError> {
+impl InviteForm {
+    fn to_request(&self) -> Result<CreateInvite, ApiError> {
         let wrong = |error: String| ApiError::new(ErrorCode::BadRequest, error);
         let given = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
         let ttl = given(&self.ttl).map(|ttl| ttl.parse().map_err(|e| wrong(format!("{e}"))));
@@ -55,75 +58,75 @@ impl Wish {
     }
 }
 
-pub(super) async fn make(view: View, Form(wish): Form<Wish>) -> Response {
-    let made = match wish.read() {
-        Ok(request) => view.ask(request).await,
+pub(super) async fn create(view: View, Form(invite_form): Form<InviteForm>) -> Response {
+    let made = match invite_form.to_request() {
+        Ok(request) => view.call(request).await,
         Err(error) => Err(error),
     };
     match made {
-        Ok(made) => page(&view, &wish, Some(&made), None).await,
-        Err(error) => page(&view, &wish, None, Some(&error)).await,
+        Ok(made) => page(&view, &invite_form, Some(&made), None).await,
+        Err(error) => page(&view, &invite_form, None, Some(&error)).await,
     }
 }
 
 #[derive(Deserialize)]
-pub(super) struct Revoked {
+pub(super) struct RevokeInviteForm {
     id: String,
 }
 
-pub(super) async fn revoke(view: View, Form(revoked): Form<Revoked>) -> Response {
-    match view.ask(RevokeInvite { id: revoked.id }).await {
+pub(super) async fn revoke(view: View, Form(revoked): Form<RevokeInviteForm>) -> Response {
+    match view.call(RevokeInvite { id: revoked.id }).await {
         Ok(_) => Redirect::to(PATH).into_response(),
-        Err(error) => page(&view, &Wish::default(), None, Some(&error)).await,
+        Err(error) => page(&view, &InviteForm::default(), None, Some(&error)).await,
     }
 }
 
 async fn page(
     view: &View,
-    wish: &Wish,
+    invite_form: &InviteForm,
     made: Option<&CreatedInvite>,
     error: Option<&ApiError>,
 ) -> Response {
-    let invites = match view.ask(ListInvites {}).await {
+    let invites = match view.call(ListInvites {}).await {
         Ok(invites) => invites.all(),
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().invitations;
+    let words = &view.messages().invitations;
     let content = html! {
         header.head { div { h1 { (words.title) } p.lead { (words.lead) } } }
         div.stack {
-            @if let Some(error) = error { (wrong(error)) }
-            @if let Some(made) = made { (panel(words.paste, &told(view, made))) }
-            @match view.may_not(Verb::INVITE.on(Resource::Root)) {
+            @if let Some(error) = error { (error_notice(error)) }
+            @if let Some(made) = made { (panel(words.paste, &created_invite(view, made))) }
+            @match view.denied_notice(Verb::INVITE.on(Resource::Root)) {
                 Some(why) => (why),
-                None => (panel(words.new, &form(view, wish, made.is_some()))),
+                None => (panel(words.new, &form(view, invite_form, made.is_some()))),
             }
-            (list(view, &invites))
-            @if made.is_none() { (joined(view)) }
+            (open_invites_panel(view, &invites))
+            @if made.is_none() { (recent_members_panel(view)) }
         }
     };
-    answering(error, view.framed(words.title, "joining", None, &content))
+    with_error_status(error, view.page_with_sidebar(words.title, "joining", None, &content))
 }
 
 /// Renders newly created Join Information, which is shown only once.
-fn told(view: &View, made: &CreatedInvite) -> Markup {
-    let words = &view.words().invitations;
+fn created_invite(view: &View, made: &CreatedInvite) -> Markup {
+    let words = &view.messages().invitations;
     html! {
         div.with-qr {
             div.stack {
                 output.token #string { (made.token) }
-                div.acts.first { (view.copying("string")) }
+                div.acts.first { (view.copy_button("string")) }
                 p { (words.command) }
-                div.cmd { code #command { (made.command) } (view.copying("command")) }
+                div.cmd { code #command { (made.command) } (view.copy_button("command")) }
                 @if let Some(password) = &made.password {
                     p { (words.password) }
-                    div.cmd { code #secret { (password) } (view.copying("secret")) }
+                    div.cmd { code #secret { (password) } (view.copy_button("secret")) }
                 }
             }
-            (code_of(&made.token))
+            (render_qr(&made.token))
         }
         @for warning in &made.warnings {
-            div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (coded(&sentence(warning))) } } }
+            div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (with_inline_code(&to_sentence(warning))) } } }
         }
         // This page is the response to a form and does not update live, so link to the list that
         // does.
@@ -133,23 +136,23 @@ fn told(view: &View, made: &CreatedInvite) -> Markup {
         }
         div.notice {
             i.g.info aria-hidden="true" {}
-            div { p { (if made.password.is_some() { words.whoever_knows } else { words.whoever }) " " (view.time(&made.expires)) (view.words().shell.stop) } }
+            div { p { (if made.password.is_some() { words.whoever_knows } else { words.whoever }) " " (view.time(&made.expires)) (view.messages().shell.stop) } }
         }
     }
 }
 
-fn form(view: &View, wish: &Wish, is_made: bool) -> Markup {
-    let words = &view.words().invitations;
+fn form(view: &View, invite_form: &InviteForm, is_made: bool) -> Markup {
+    let words = &view.messages().invitations;
     let ttl = html! {
         select #ttl name="ttl" {
             @for (value, text) in [("24h", words.day), ("1h", words.hour), ("7d", words.week)] {
-                option value=(value) selected[wish.ttl == value] { (text) }
+                option value=(value) selected[invite_form.ttl == value] { (text) }
             }
         }
     };
-    let uses = html! { input #uses name="uses" value=(wish.uses) autocomplete="off"; };
+    let uses = html! { input #uses name="uses" value=(invite_form.uses) autocomplete="off"; };
     let names = html! {
-        input.mono #names name="names" value=(wish.names) autocomplete="off" spellcheck="false";
+        input.mono #names name="names" value=(invite_form.names) autocomplete="off" spellcheck="false";
     };
     html! {
         form method="post" action=(PATH) {
@@ -158,8 +161,8 @@ fn form(view: &View, wish: &Wish, is_made: bool) -> Markup {
                 (field("uses", words.uses, words.uses_help, &uses))
                 (field("names", words.names, words.names_help, &names))
                 div.field {
-                    (check("strict", words.strict, words.strict_help, wish.strict == Some(true)))
-                    (check("apart", words.apart, words.apart_help, wish.apart == Some(true)))
+                    (checkbox("strict", words.strict, words.strict_help, invite_form.strict == Some(true)))
+                    (checkbox("apart", words.apart, words.apart_help, invite_form.apart == Some(true)))
                 }
                 div.acts { button.btn.(if is_made { "" } else { "primary" }) { (words.make) } }
             }
@@ -167,9 +170,9 @@ fn form(view: &View, wish: &Wish, is_made: bool) -> Markup {
     }
 }
 
-fn list(view: &View, invites: &[Invite]) -> Markup {
-    let words = &view.words().invitations;
-    let revokes = view.why_not(Verb::INVITE.on(Resource::Root)).is_none();
+fn open_invites_panel(view: &View, invites: &[Invite]) -> Markup {
+    let words = &view.messages().invitations;
+    let revokes = view.denial_reason(Verb::INVITE.on(Resource::Root)).is_none();
     let open: Vec<&Invite> = invites.iter().filter(|invite| invite.state == "open").collect();
     html! {
         section.panel {
@@ -187,7 +190,7 @@ fn list(view: &View, invites: &[Invite]) -> Markup {
                     tbody {
                         @for invite in open {
                             tr {
-                                td.lead-c { code { (short(&invite.id)) } }
+                                td.lead-c { code { (short_id(&invite.id)) } }
                                 td data-th=(words.made_by) { (invite.issuer) }
                                 td data-th=(words.names) {
                                     (invite.node_name.as_deref().unwrap_or(words.any))
@@ -214,20 +217,20 @@ fn list(view: &View, invites: &[Invite]) -> Markup {
 }
 
 /// Renders the most recently joined members, for a user who is waiting for a new host.
-fn joined(view: &View) -> Markup {
-    let words = &view.words().invitations;
-    let mut members: Vec<_> = view.current().collect();
+fn recent_members_panel(view: &View) -> Markup {
+    let words = &view.messages().invitations;
+    let mut members: Vec<_> = view.current_members().collect();
     // RFC 3339 times in UTC sort as strings.
     members.sort_by(|a, b| b.joined.cmp(&a.joined));
     html! {
         section.panel {
-            header { h2 { (words.joined) } a href=(Tab::Nodes.path()) { (view.words().shell.nodes) } }
+            header { h2 { (words.joined) } a href=(Tab::Nodes.path()) { (view.messages().shell.nodes) } }
             table.cards.rows {
                 thead { tr { th { (words.node) } th { (words.state) } th { (words.since) } } }
                 tbody {
                     @for member in members.into_iter().take(JOINED_MAX) {
                         tr data-key=(member.id) {
-                            td.lead-c { a href={ "/nodes/" (member.name) } { (named(&member.id, &member.name)) } }
+                            td.lead-c { a href={ "/nodes/" (member.name) } { (node_label(&member.id, &member.name)) } }
                             td data-th=(words.state) { (view.state(&member.state)) }
                             td data-th=(words.since) {
                                 (view.time(member.joined.as_deref().unwrap_or_default()))

@@ -10,22 +10,25 @@ use peerage_api::ApiError;
 use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::links::{GetLinks, Links};
 use peerage_api::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinStep};
-use peerage_server::api::Answer;
+use peerage_server::api::ApiResult;
 use tokio::time::timeout;
 
-use super::crest::named;
+use super::identicon::node_label;
 use super::own_addresses::OwnAddresses;
-use super::page::{Width, amiss, answering, check, coded, field, panel, sentence, short, wrong};
-use super::pasted;
-use super::start::{self, Typed};
+use super::page::{
+    Width, checkbox, error_notice, field, panel, short_id, to_sentence, validation_notice,
+    with_error_status, with_inline_code,
+};
+use super::start::{self, StartPageInput};
+use super::token_input;
 use super::view::View;
 
 /// Timeout for the pre-join checks.
-const CHECKED_WITHIN: Duration = Duration::from_secs(8);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The join form. The first submission has only the Join Information, later ones also the options.
 #[derive(Debug, Clone, Default)]
-struct Joining {
+struct JoinForm {
     token: String,
     name: Option<String>,
     password: Option<String>,
@@ -37,32 +40,32 @@ struct Joining {
 }
 
 /// The outcome of the pre-join checks.
-enum Checked {
+enum JoinCheckOutcome {
     /// Not run, because the form is incomplete.
     NotYet,
     /// The checks timed out.
-    Slow,
-    Told(Answer<JoinChecks>),
+    TimedOut,
+    Done(ApiResult<JoinChecks>),
 }
 
 /// Why joining failed.
-struct Failure {
+struct JoinFailure {
     error: ApiError,
     /// Whether the chosen addresses were applied nevertheless.
     has_addresses: bool,
 }
 
-impl Joining {
-    fn read(fields: Vec<(String, String)>) -> Self {
+impl JoinForm {
+    fn parse(fields: Vec<(String, String)>) -> Self {
         let mut joining = Self::default();
         for (name, text) in fields {
             let given = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
             match (name.as_str(), given) {
-                ("token", Some(pasted)) => joining.token = pasted::information(&pasted),
+                ("token", Some(pasted)) => joining.token = token_input::extract_token(&pasted),
                 ("name", given) => joining.name = given,
                 ("password", given) => joining.password = given,
                 ("link", Some(address)) => joining.addresses.choose(address),
-                ("shown", Some(address)) => joining.addresses.show(address),
+                ("shown", Some(address)) => joining.addresses.record_shown(address),
                 ("replace", Some(_)) => joining.replace = true,
                 ("join", Some(_)) => joining.joins = true,
                 _ => {}
@@ -72,79 +75,90 @@ impl Joining {
     }
 
     /// Returns a localized validation error for the form, if there is one.
-    fn mistake(&self, view: &View, says: &Inspection) -> Option<&'static str> {
-        let words = &view.words().join;
+    fn validation_error(&self, view: &View, inspection: &Inspection) -> Option<&'static str> {
+        let words = &view.messages().join;
         match &self.password {
-            Some(password) if !says.secret && !pasted::opens(&self.token, password) => {
+            Some(password)
+                if !inspection.secret && !token_input::password_matches(&self.token, password) =>
+            {
                 Some(words.wrong_password)
             }
-            _ => self.addresses.are_refused().then_some(words.no_address),
+            _ => self.addresses.are_all_unchecked().then_some(words.no_address),
         }
     }
 }
 
 pub(super) async fn join(view: View, Form(fields): Form<Vec<(String, String)>>) -> Response {
-    let joining = Joining::read(fields);
-    let says = match view.ask(Inspect { token: joining.token.clone() }).await {
-        Ok(says) => says,
+    let joining = JoinForm::parse(fields);
+    let inspection = match view.call(Inspect { token: joining.token.clone() }).await {
+        Ok(inspection) => inspection,
         Err(error) => {
-            let mistake = pasted::mistake(&joining.token, view.words());
-            let typed = Typed { token: &joining.token, mistake, ..Typed::default() };
+            let mistake = token_input::validation_error(&joining.token, view.messages());
+            let typed =
+                StartPageInput { token: &joining.token, mistake, ..StartPageInput::default() };
             return start::show(&view, typed, Some(&error)).await;
         }
     };
-    let links = view.ask(GetLinks {}).await.ok();
-    let mistake = joining.mistake(&view, &says);
+    let links = view.call(GetLinks {}).await.ok();
+    let mistake = joining.validation_error(&view, &inspection);
     let mut failure = None;
     if joining.joins && mistake.is_none() {
-        match enter(&view, &joining, links.as_ref()).await {
+        match set_addresses_and_join(&view, &joining, links.as_ref()).await {
             Ok(()) => return Redirect::to("/").into_response(),
             Err(why) => failure = Some(why),
         }
     }
-    let is_ready = says.valid && mistake.is_none() && (says.secret || joining.password.is_some());
-    let checks = if is_ready { checked(&view, &joining).await } else { Checked::NotYet };
-    page(&view, &joining, &says, links.as_ref(), &checks, mistake, failure.as_ref())
+    let is_ready =
+        inspection.valid && mistake.is_none() && (inspection.secret || joining.password.is_some());
+    let checks =
+        if is_ready { run_checks(&view, &joining).await } else { JoinCheckOutcome::NotYet };
+    page(&view, &joining, &inspection, links.as_ref(), &checks, mistake, failure.as_ref())
 }
 
 /// Applies the chosen addresses, then joins.
-async fn enter(view: &View, joining: &Joining, links: Option<&Links>) -> Result<(), Failure> {
-    let wish =
-        links.and_then(|known| joining.addresses.wish(&known.links, known.tried_until.is_some()));
-    let has_addresses = wish.is_some();
-    if let Some(wish) = wish {
-        let set = view.ask(wish).await;
+async fn set_addresses_and_join(
+    view: &View,
+    joining: &JoinForm,
+    links: Option<&Links>,
+) -> Result<(), JoinFailure> {
+    let request = links
+        .and_then(|known| joining.addresses.to_request(&known.links, known.tried_until.is_some()));
+    let has_addresses = request.is_some();
+    if let Some(request) = request {
+        let set = view.call(request).await;
         // Drop the API's hint, which is for the CLI. The field is on this page.
-        set.map_err(|error| Failure {
+        set.map_err(|error| JoinFailure {
             error: ApiError { hint: None, ..error },
             has_addresses: false,
         })?;
     }
-    let Joining { token, name, password, replace, .. } = joining.clone();
-    let joined = view.ask(Join { token, name, password, replace }).await;
-    joined.map(drop).map_err(|error| Failure { error, has_addresses })
+    let JoinForm { token, name, password, replace, .. } = joining.clone();
+    let joined = view.call(Join { token, name, password, replace }).await;
+    joined.map(drop).map_err(|error| JoinFailure { error, has_addresses })
 }
 
-async fn checked(view: &View, joining: &Joining) -> Checked {
-    let Joining { token, name, password, replace, addresses, .. } = joining.clone();
+async fn run_checks(view: &View, joining: &JoinForm) -> JoinCheckOutcome {
+    let JoinForm { token, name, password, replace, addresses, .. } = joining.clone();
     let addresses = addresses.chosen;
-    let checking = view.ask(CheckJoin { token, name, password, replace, addresses });
-    timeout(CHECKED_WITHIN, checking).await.map_or(Checked::Slow, Checked::Told)
+    let checking = view.call(CheckJoin { token, name, password, replace, addresses });
+    timeout(CHECK_TIMEOUT, checking)
+        .await
+        .map_or(JoinCheckOutcome::TimedOut, JoinCheckOutcome::Done)
 }
 
 fn page(
     view: &View,
-    joining: &Joining,
-    says: &Inspection,
+    joining: &JoinForm,
+    inspection: &Inspection,
     links: Option<&Links>,
-    checks: &Checked,
+    checks: &JoinCheckOutcome,
     mistake: Option<&str>,
-    failure: Option<&Failure>,
+    failure: Option<&JoinFailure>,
 ) -> Response {
-    let words = &view.words().join;
-    let title = (words.title)(&says.datacenter.name);
+    let words = &view.messages().join;
+    let title = (words.title)(&inspection.datacenter.name);
     let content = html! {
-        p.crumb { a href="/" { (view.words().start.title) } }
+        p.crumb { a href="/" { (view.messages().start.title) } }
         header.head { div { h1 { (title) } } }
         ol.stages {
             li.did data-n="1" { (words.paste) }
@@ -152,23 +166,23 @@ fn page(
             li data-n="3" { (words.join_it) }
         }
         div.stack {
-            @if let Some(mistake) = mistake { (amiss(mistake)) }
-            @if let Some(failure) = failure { (not_joined(view, failure, checks)) }
+            @if let Some(mistake) = mistake { (validation_notice(mistake)) }
+            @if let Some(failure) = failure { (failure_notice(view, failure, checks)) }
             form.grid method="post" action="/join" data-steps="steps" {
                 div.w7.stack {
-                    (told(view, says))
-                    (panel(words.this_node, &this_node(view, joining, says, links)))
+                    (invitation_panel(view, inspection))
+                    (panel(words.this_node, &node_fields(view, joining, inspection, links)))
                 }
                 section.panel.w5 {
                     header { h2 { (words.checks) } }
                     (checklist(view, joining, checks))
-                    @if let Some(message) = says.message.as_ref().filter(|_| !says.valid) {
+                    @if let Some(message) = inspection.message.as_ref().filter(|_| !inspection.valid) {
                         div.body {
                             div.notice.warned {
                                 i.g.warn aria-hidden="true" {}
                                 div {
                                     p { b { (words.unusable) } }
-                                    p lang="en" { (coded(&sentence(message))) }
+                                    p lang="en" { (with_inline_code(&to_sentence(message))) }
                                 }
                             }
                         }
@@ -184,53 +198,53 @@ fn page(
         }
     };
     let error = failure.map(|failure| &failure.error);
-    answering(error, view.page(&title, Width::Wide, &content))
+    with_error_status(error, view.page(&title, Width::Wide, &content))
 }
 
 /// Renders why joining failed. If a check fails, the hint appears next to that check instead.
-fn not_joined(view: &View, failure: &Failure, checks: &Checked) -> Markup {
-    let words = &view.words().join;
-    let is_told = match checks {
-        Checked::Told(Ok(checks)) => !checks.passes,
-        Checked::Told(Err(_)) => true,
-        Checked::NotYet | Checked::Slow => false,
+fn failure_notice(view: &View, failure: &JoinFailure, checks: &JoinCheckOutcome) -> Markup {
+    let words = &view.messages().join;
+    let is_shown_at_check = match checks {
+        JoinCheckOutcome::Done(Ok(checks)) => !checks.passes,
+        JoinCheckOutcome::Done(Err(_)) => true,
+        JoinCheckOutcome::NotYet | JoinCheckOutcome::TimedOut => false,
     };
     html! {
         div.notice.bad role="alert" {
             i.g.fail aria-hidden="true" {}
             div {
                 p { b { (words.not_joined) } }
-                p lang="en" { (coded(&sentence(&failure.error.message))) }
-                @if is_told { p { (words.see_checks) } }
-                @else if let Some(hint) = &failure.error.hint { p lang="en" { (coded(&sentence(hint))) } }
+                p lang="en" { (with_inline_code(&to_sentence(&failure.error.message))) }
+                @if is_shown_at_check { p { (words.see_checks) } }
+                @else if let Some(hint) = &failure.error.hint { p lang="en" { (with_inline_code(&to_sentence(hint))) } }
                 @if failure.has_addresses { p { (words.has_addresses) } }
             }
         }
     }
 }
 
-fn told(view: &View, says: &Inspection) -> Markup {
-    let words = &view.words().join;
+fn invitation_panel(view: &View, inspection: &Inspection) -> Markup {
+    let words = &view.messages().join;
     html! {
         section.panel {
             header { h2 { (words.says) } a href="/" { (words.another) } }
             div.body {
                 dl.kv {
                     dt { (words.datacenter) }
-                    dd { b { (says.datacenter.name) } " " code.soft { (short(&says.datacenter.id)) } }
-                    dt { (words.made_by) } dd { (says.issuer) }
-                    dt { (words.ends) } dd { (view.time(&says.expires)) }
-                    dt { (words.admits) } dd { ((words.nodes)(says.uses, says.node_name.as_deref())) }
+                    dd { b { (inspection.datacenter.name) } " " code.soft { (short_id(&inspection.datacenter.id)) } }
+                    dt { (words.made_by) } dd { (inspection.issuer) }
+                    dt { (words.ends) } dd { (view.time(&inspection.expires)) }
+                    dt { (words.admits) } dd { ((words.nodes)(inspection.uses, inspection.node_name.as_deref())) }
                     dt { (words.secret) }
-                    dd { (if says.secret { words.secret_inside } else { words.secret_apart }) }
+                    dd { (if inspection.secret { words.secret_inside } else { words.secret_apart }) }
                 }
             }
             table.cards {
                 thead { tr { th { (words.seed) } th { (words.addresses) } } }
                 tbody {
-                    @for seed in &says.seeds {
+                    @for seed in &inspection.seeds {
                         tr {
-                            td.lead-c { span title=(seed.id) { (named(&seed.id, short(&seed.id))) } }
+                            td.lead-c { span title=(seed.id) { (node_label(&seed.id, short_id(&seed.id))) } }
                             td data-th=(words.addresses) {
                                 @for address in &seed.addresses { code { (address) } " " }
                             }
@@ -242,8 +256,13 @@ fn told(view: &View, says: &Inspection) -> Markup {
     }
 }
 
-fn this_node(view: &View, joining: &Joining, says: &Inspection, links: Option<&Links>) -> Markup {
-    let words = &view.words().join;
+fn node_fields(
+    view: &View,
+    joining: &JoinForm,
+    inspection: &Inspection,
+    links: Option<&Links>,
+) -> Markup {
+    let words = &view.messages().join;
     let name = joining.name.clone().unwrap_or_else(|| view.agent.names().0);
     let name =
         html! { input #name name="name" value=(name) autocomplete="off" spellcheck="false"; };
@@ -254,19 +273,19 @@ fn this_node(view: &View, joining: &Joining, says: &Inspection, links: Option<&L
     html! {
         input type="hidden" name="token" value=(joining.token);
         (field("name", words.name, "", &name))
-        @if !says.secret { (field("password", words.password, words.password_help, &password)) }
+        @if !inspection.secret { (field("password", words.password, words.password_help, &password)) }
         @if let Some(links) = links { (joining.addresses.fields(view, links)) }
-        (check("replace", words.replace, words.replace_help, joining.replace))
+        (checkbox("replace", words.replace, words.replace_help, joining.replace))
     }
 }
 
-fn checklist(view: &View, joining: &Joining, checks: &Checked) -> Markup {
-    let words = &view.words().join;
+fn checklist(view: &View, joining: &JoinForm, checks: &JoinCheckOutcome) -> Markup {
+    let words = &view.messages().join;
     let checks = match checks {
-        Checked::NotYet => return html! { div.body { p.soft { (words.not_checked) } } },
-        Checked::Slow => return html! { div.body { p.soft { (words.slow) } } },
-        Checked::Told(Err(error)) => return html! { div.body { (wrong(error)) } },
-        Checked::Told(Ok(checks)) => checks,
+        JoinCheckOutcome::NotYet => return html! { div.body { p.soft { (words.not_checked) } } },
+        JoinCheckOutcome::TimedOut => return html! { div.body { p.soft { (words.slow) } } },
+        JoinCheckOutcome::Done(Err(error)) => return html! { div.body { (error_notice(error)) } },
+        JoinCheckOutcome::Done(Ok(checks)) => checks,
     };
     // The API's hints name CLI commands, so use hints that refer to the web UI.
     let to_do = |check: &JoinCheck| match &*check.check {
@@ -300,10 +319,10 @@ fn checklist(view: &View, joining: &Joining, checks: &Checked) -> Markup {
                     div {
                         b { (name(check)) }
                         @if let Some(message) = &check.message {
-                            p lang="en" { (coded(&sentence(message))) }
-                            @if let Some(to_do) = to_do(check) { p { (coded(to_do)) } }
+                            p lang="en" { (with_inline_code(&to_sentence(message))) }
+                            @if let Some(to_do) = to_do(check) { p { (with_inline_code(to_do)) } }
                             @else if let Some(hint) = &check.hint {
-                                p lang="en" { (coded(&sentence(hint))) }
+                                p lang="en" { (with_inline_code(&to_sentence(hint))) }
                             }
                         }
                     }
@@ -316,8 +335,8 @@ fn checklist(view: &View, joining: &Joining, checks: &Checked) -> Markup {
 /// Returns the join progress so far. The script polls this, because the form's response arrives
 /// only at the end.
 pub(super) async fn steps(view: View) -> Response {
-    let taken = view.ask(GetStatus {}).await.ok().and_then(|status| status.joining);
-    let words = &view.words().join;
+    let taken = view.call(GetStatus {}).await.ok().and_then(|status| status.joining);
+    let words = &view.messages().join;
     let name = |step: &JoinStep| match &*step.step {
         "reached" => words.reached.to_owned(),
         "welcome" => words.welcome.to_owned(),

@@ -7,41 +7,40 @@
 mod account;
 mod age;
 mod all_settings;
+mod apply_status;
 mod approval;
 mod assets;
+mod audit;
 mod backup;
 mod certs;
 mod change;
-mod codes;
 mod conflicts;
-mod crest;
 mod datacenter;
-mod deeds;
 mod document;
-mod effects;
 mod events;
 mod filter;
 mod find;
 mod guests;
 mod guide;
 mod history;
+mod i18n;
+mod identicon;
 mod identity;
+mod impersonate;
 mod invitations;
 mod join;
-mod look;
 mod membership;
 mod node;
 mod nodes;
 mod operations;
-mod other_eyes;
 mod own_addresses;
 mod own_links;
 mod page;
-mod pasted;
 mod permissions;
+mod preferences;
 mod qr;
 mod reachability;
-mod receipt;
+mod replication_status;
 mod reveal;
 mod section;
 mod sessions;
@@ -50,10 +49,11 @@ mod sign_in;
 mod start;
 mod state;
 mod summary;
+mod token_input;
+mod totp;
 mod tree;
 mod value;
 mod view;
-mod words;
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
@@ -63,18 +63,18 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use peerage_api::text::url_encoded;
 use peerage_server::api::Agent;
-use peerage_services::access::Asking;
+use peerage_services::access::RequestContext;
 
-use self::all_settings::{checks, earlier, import};
+use self::all_settings::{checks, import, rollback};
 
 /// Redirects a GET of a POST-only path, as happens after signing in, to the start page.
-async fn first() -> Redirect {
+async fn redirect_home() -> Redirect {
     Redirect::to("/")
 }
 
 /// Middleware that redirects unauthenticated users to the sign-in page, with a return URL.
-async fn sign_in_first(
-    Extension(asking): Extension<Asking>,
+async fn require_sign_in(
+    Extension(asking): Extension<RequestContext>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -87,7 +87,7 @@ async fn sign_in_first(
 }
 
 /// Middleware that redirects cluster pages to the start page if the node is not in a cluster.
-async fn join_first(State(agent): State<Agent>, request: Request, next: Next) -> Response {
+async fn require_cluster(State(agent): State<Agent>, request: Request, next: Next) -> Response {
     match agent.names().1 {
         Some(_) => next.run(request).await,
         None => Redirect::to("/").into_response(),
@@ -95,66 +95,66 @@ async fn join_first(State(agent): State<Agent>, request: Request, next: Next) ->
 }
 
 /// Returns the routes that require cluster membership.
-fn of_data_center(agent: &Agent) -> Router<Agent> {
+fn cluster_routes(agent: &Agent) -> Router<Agent> {
     Router::new()
         .route("/nodes", get(nodes::show))
         .route("/nodes/{node}", get(node::show))
-        .route("/nodes/{node}/rename", get(membership::ask_name).post(membership::rename))
-        .route("/nodes/{node}/accept", post(membership::accept).get(first))
-        .route("/nodes/{node}/deeds", get(deeds::show).post(deeds::take_back))
-        .route("/nodes/{node}/confirm", post(membership::confirm).get(first))
+        .route("/nodes/{node}/rename", get(membership::show_rename).post(membership::rename))
+        .route("/nodes/{node}/accept", post(membership::accept).get(redirect_home))
+        .route("/nodes/{node}/deeds", get(audit::show).post(audit::revert))
+        .route("/nodes/{node}/confirm", post(membership::confirm).get(redirect_home))
         .route(own_links::PATH, get(own_links::show).post(own_links::change))
-        .route("/rename", get(membership::ask_whole_name).post(membership::rename_whole))
-        .route("/remove", get(membership::ask_removal).post(membership::remove))
-        .route("/leave", get(membership::ask_leave).post(membership::leave))
+        .route("/rename", get(membership::show_rename_cluster).post(membership::rename_cluster))
+        .route("/remove", get(membership::show_remove).post(membership::remove))
+        .route("/leave", get(membership::show_leave).post(membership::leave))
         .route("/settings", get(settings::show))
         .route("/settings/{*path}", get(document::show).post(document::save))
         .route("/remove-document/{*path}", get(change::remove).post(change::remove))
-        .route("/revert/{*path}", post(change::revert).get(first))
-        .route("/undo/{*path}", post(change::undo).get(first))
-        .route("/confirm/{*path}", post(change::confirm).get(first))
-        .route("/approve/{*path}", post(approval::approve).get(first))
+        .route("/revert/{*path}", post(change::revert).get(redirect_home))
+        .route("/undo/{*path}", post(change::undo).get(redirect_home))
+        .route("/confirm/{*path}", post(change::confirm).get(redirect_home))
+        .route("/approve/{*path}", post(approval::approve).get(redirect_home))
         .route("/history/{*path}", get(history::show))
-        .route("/effects/{*path}", get(effects::show).post(effects::test))
-        .route("/reveal/{*path}", post(reveal::reveal).get(first))
+        .route("/effects/{*path}", get(apply_status::show).post(apply_status::test))
+        .route("/reveal/{*path}", post(reveal::reveal).get(redirect_home))
         .route(import::PATH, get(import::show).post(import::apply))
-        .route(earlier::PATH, get(earlier::show).post(earlier::go_back))
+        .route(rollback::PATH, get(rollback::show).post(rollback::roll_back))
         .route(checks::PATH, get(checks::show).post(checks::verify))
-        .route(backup::PATH, post(backup::save).get(first))
-        .route("/conflicts", get(conflicts::show).post(conflicts::settle))
+        .route(backup::PATH, post(backup::download).get(redirect_home))
+        .route("/conflicts", get(conflicts::show).post(conflicts::resolve))
         .route("/reachability", get(reachability::show))
         .route("/permissions", get(permissions::show))
-        .route("/permissions/{what}", post(permissions::change).get(first))
-        .route("/permissions/{what}/{id}", get(permissions::ask))
+        .route("/permissions/{what}", post(permissions::change).get(redirect_home))
+        .route("/permissions/{what}/{id}", get(permissions::show_confirmation))
         .route("/users/{id}", get(permissions::user))
         .route("/groups/{id}", get(permissions::group))
         .route("/roles/{id}", get(permissions::role))
         .route("/events", get(events::show))
         .route("/find", get(find::show))
-        .route(datacenter::JOIN_INFORMATION, get(invitations::show).post(invitations::make))
-        .route("/join-information/revoke", post(invitations::revoke).get(first))
+        .route(datacenter::JOIN_INFORMATION, get(invitations::show).post(invitations::create))
+        .route("/join-information/revoke", post(invitations::revoke).get(redirect_home))
         .merge(certs::routes())
         .merge(guests::routes())
-        .route_layer(from_fn_with_state(agent.clone(), join_first))
+        .route_layer(from_fn_with_state(agent.clone(), require_cluster))
 }
 
 /// Returns the routes of the web UI.
 pub fn pages(agent: Agent) -> Router {
-    let of_the_signed_in = of_data_center(&agent)
+    let of_the_signed_in = cluster_routes(&agent)
         .route("/", get(summary::show))
-        .route("/create", post(start::create).get(first))
-        .route("/join", post(join::join).get(first))
-        .route(identity::PATH, get(identity::ask).post(identity::take))
+        .route("/create", post(start::create).get(redirect_home))
+        .route("/join", post(join::join).get(redirect_home))
+        .route(identity::PATH, get(identity::show).post(identity::reset))
         .route("/account", get(account::show).post(account::change))
-        .route(codes::PATH, get(codes::ask).post(codes::change))
-        .route("/eyes", post(permissions::see_as).get(first))
+        .route(totp::PATH, get(totp::show).post(totp::change))
+        .route("/eyes", post(permissions::impersonate).get(redirect_home))
         .route("/api", get(operations::show))
-        .route_layer(from_fn(sign_in_first));
+        .route_layer(from_fn(require_sign_in));
     Router::new()
         .route("/joining", get(join::steps))
         .route("/guide", get(guide::contents))
         .route("/guide/{topic}", get(guide::topic))
-        .route("/look", post(look::choose))
+        .route("/look", post(preferences::save))
         .route("/sign-in", get(sign_in::show).post(sign_in::sign_in))
         .route("/sign-out", post(sign_in::sign_out))
         .merge(of_the_signed_in)

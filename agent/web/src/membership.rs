@@ -10,93 +10,95 @@ use maud::{Markup, html};
 use peerage_api::members::{AcceptMember, Member, MemberState, RemoveMember, RenameMember};
 use peerage_api::node::{Departure, Leave, RenameDataCenter};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_server::http::cookie;
+use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
-use super::crest::named;
 use super::datacenter::Tab;
-use super::node::plate;
-use super::page::{Width, amiss, answering, check, field, notices, wrong};
+use super::identicon::node_label;
+use super::node::member_header;
+use super::page::{
+    Width, checkbox, error_notice, field, notice_items, validation_notice, with_error_status,
+};
 use super::view::View;
 
 #[derive(Default, Deserialize)]
-pub(super) struct Renaming {
+pub(super) struct RenameForm {
     name: String,
 }
 
 /// Shows the form that renames a member.
-pub(super) async fn ask_name(view: View, Path(node): Path<String>) -> Response {
-    naming(&view, &node, None, None)
+pub(super) async fn show_rename(view: View, Path(node): Path<String>) -> Response {
+    rename_page(&view, &node, None, None)
 }
 
 pub(super) async fn rename(
     view: View,
     Path(node): Path<String>,
-    Form(renaming): Form<Renaming>,
+    Form(renaming): Form<RenameForm>,
 ) -> Response {
     let name = renaming.name.trim().to_owned();
-    match view.ask(RenameMember { node: node.clone(), name }).await {
+    match view.call(RenameMember { node: node.clone(), name }).await {
         Ok(renamed) => Redirect::to(&format!("/nodes/{}", renamed.name)).into_response(),
-        Err(error) => naming(&view, &node, Some(&renaming.name), Some(&error)),
+        Err(error) => rename_page(&view, &node, Some(&renaming.name), Some(&error)),
     }
 }
 
-fn naming(view: &View, node: &str, typed: Option<&str>, error: Option<&ApiError>) -> Response {
+fn rename_page(view: &View, node: &str, typed: Option<&str>, error: Option<&ApiError>) -> Response {
     let member = match view.member(node) {
         Ok(member) => member,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().nodes;
+    let words = &view.messages().nodes;
     let title = (words.rename_title)(&member.name);
     let typed = typed.unwrap_or(&member.name);
     let name = html! {
         input #name name="name" value=(typed) required maxlength="63" autocomplete="off" spellcheck="false";
     };
     let content = html! {
-        (plate(view, member, &Markup::default()))
+        (member_header(view, member, &Markup::default()))
         div.stack.page-narrow {
-            @if let Some(error) = error { (wrong(error)) }
+            @if let Some(error) = error { (error_notice(error)) }
             form.panel method="post" action={ "/nodes/" (member.id) "/rename" } {
                 header { h2 { (title) } }
                 div.body { (field("name", words.new_name, "", &name)) p.soft { (words.rename_means) } }
                 div.foot {
                     button.btn.primary { (words.rename_it) }
-                    a.btn href={ "/nodes/" (member.id) } { (view.words().shell.cancel) }
+                    a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
                 }
             }
         }
     };
-    answering(error, view.framed(&title, "nodes", Some(&member.id), &content))
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", Some(&member.id), &content))
 }
 
 pub(super) async fn accept(view: View, Path(node): Path<String>) -> Response {
-    match view.ask(AcceptMember { node: node.clone() }).await {
+    match view.call(AcceptMember { node: node.clone() }).await {
         Ok(accepted) => Redirect::to(&format!("/nodes/{}", accepted.name)).into_response(),
-        Err(error) => view.failed(&error),
+        Err(error) => view.error_page(&error),
     }
 }
 
 pub(super) async fn confirm(view: View, Path(node): Path<String>) -> Response {
-    match view.ask(RemoveMember { node, confirm: true, ..RemoveMember::default() }).await {
+    match view.call(RemoveMember { node, confirm: true, ..RemoveMember::default() }).await {
         Ok(_) => Redirect::to(Tab::Nodes.path()).into_response(),
-        Err(error) => view.failed(&error),
+        Err(error) => view.error_page(&error),
     }
 }
 
 /// Shows the form that renames the cluster.
-pub(super) async fn ask_whole_name(view: View) -> Response {
-    naming_whole(&view, None, None)
+pub(super) async fn show_rename_cluster(view: View) -> Response {
+    rename_cluster_page(&view, None, None)
 }
 
-pub(super) async fn rename_whole(view: View, Form(renaming): Form<Renaming>) -> Response {
-    match view.ask(RenameDataCenter { name: renaming.name.clone() }).await {
+pub(super) async fn rename_cluster(view: View, Form(renaming): Form<RenameForm>) -> Response {
+    match view.call(RenameDataCenter { name: renaming.name.clone() }).await {
         Ok(_) => Redirect::to(Tab::Summary.path()).into_response(),
-        Err(error) => naming_whole(&view, Some(&renaming.name), Some(&error)),
+        Err(error) => rename_cluster_page(&view, Some(&renaming.name), Some(&error)),
     }
 }
 
-fn naming_whole(view: &View, typed: Option<&str>, error: Option<&ApiError>) -> Response {
-    let (words, datacenter) = (&view.words().nodes, view.datacenter());
+fn rename_cluster_page(view: &View, typed: Option<&str>, error: Option<&ApiError>) -> Response {
+    let (words, datacenter) = (&view.messages().nodes, view.datacenter());
     let title = (words.rename_title)(&datacenter);
     let name = html! {
         input #name name="name" value=(typed.unwrap_or(&datacenter)) required maxlength="64" autocomplete="off";
@@ -104,29 +106,29 @@ fn naming_whole(view: &View, typed: Option<&str>, error: Option<&ApiError>) -> R
     let content = html! {
         header.head { h1 { (title) } }
         div.stack.page-narrow {
-            @if let Some(error) = error { (wrong(error)) }
+            @if let Some(error) = error { (error_notice(error)) }
             form.panel method="post" action="/rename" {
                 div.body { (field("name", words.new_name, "", &name)) p.soft { (words.rename_whole_means) } }
                 div.foot {
                     button.btn.primary { (words.rename_it) }
-                    a.btn href="/" { (view.words().shell.cancel) }
+                    a.btn href="/" { (view.messages().shell.cancel) }
                 }
             }
         }
     };
-    answering(error, view.framed(&title, "nodes", None, &content))
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", None, &content))
 }
 
 /// The fields of the removal form, with one `node` field per member.
-type Fields = Vec<(String, String)>;
+type RemovalFields = Vec<(String, String)>;
 
 /// Shows the form that confirms the removal of members.
-pub(super) async fn ask_removal(view: View, Query(fields): Query<Fields>) -> Response {
-    removing(&view, &meant(&fields), None)
+pub(super) async fn show_remove(view: View, Query(fields): Query<RemovalFields>) -> Response {
+    remove_page(&view, &selected_nodes(&fields), None)
 }
 
-pub(super) async fn remove(view: View, Form(fields): Form<Fields>) -> Response {
-    let nodes = meant(&fields);
+pub(super) async fn remove(view: View, Form(fields): Form<RemovalFields>) -> Response {
+    let nodes = selected_nodes(&fields);
     let first = nodes.first().and_then(|node| view.member(node).ok());
     let value = |name: &str| fields.iter().find(|field| field.0 == name).map(|field| &*field.1);
     let expected = match &nodes[..] {
@@ -134,56 +136,58 @@ pub(super) async fn remove(view: View, Form(fields): Form<Fields>) -> Response {
         nodes => nodes.len().to_string(),
     };
     if !value("typed").is_some_and(|typed| typed.trim().eq_ignore_ascii_case(&expected)) {
-        let error = ApiError::new(ErrorCode::BadRequest, view.words().nodes.mistyped);
-        return removing(&view, &nodes, Some(&error));
+        let error = ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped);
+        return remove_page(&view, &nodes, Some(&error));
     }
     let force = value("force").is_some();
     for (done, node) in nodes.iter().enumerate() {
         if let Err(error) =
-            view.ask(RemoveMember { node: node.clone(), force, confirm: false }).await
+            view.call(RemoveMember { node: node.clone(), force, confirm: false }).await
         {
             // The earlier nodes are already removed, so show the form for the rest.
-            return removing(&view, &nodes[done..], Some(&error));
+            return remove_page(&view, &nodes[done..], Some(&error));
         }
     }
     Redirect::to(Tab::Nodes.path()).into_response()
 }
 
 /// Renders an error. Form validation errors are localized, API errors are in English.
-fn refused(view: &View, error: &ApiError) -> Markup {
-    let words = &view.words().nodes;
+fn render_error(view: &View, error: &ApiError) -> Markup {
+    let words = &view.messages().nodes;
     match error.code {
-        ErrorCode::BadRequest if error.message == words.mistyped => amiss(words.mistyped),
+        ErrorCode::BadRequest if error.message == words.mistyped => {
+            validation_notice(words.mistyped)
+        }
         // The API's hint names a CLI flag, but this page has a checkbox.
         ErrorCode::NeedsForce => html! {
-            (wrong(&ApiError { hint: None, ..error.clone() }))
+            (error_notice(&ApiError { hint: None, ..error.clone() }))
             p { (words.tick_below) }
         },
-        _ => wrong(error),
+        _ => error_notice(error),
     }
 }
 
-fn meant(fields: &Fields) -> Vec<String> {
+fn selected_nodes(fields: &RemovalFields) -> Vec<String> {
     let named = fields.iter().filter(|(name, _)| name == "node");
     named.map(|(_, node)| node.clone()).collect()
 }
 
-fn removing(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response {
-    let words = &view.words().nodes;
+fn remove_page(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response {
+    let words = &view.messages().nodes;
     let members: Result<Vec<&Member>, ApiError> =
         nodes.iter().map(|node| view.member(node)).collect();
     let members = match members {
         Ok(members) if members.is_empty() => {
             let content = html! {
                 div.stack.page-narrow {
-                    (amiss(words.nothing_selected))
-                    a.btn href=(Tab::Nodes.path()) { (view.words().shell.nodes) }
+                    (validation_notice(words.nothing_selected))
+                    a.btn href=(Tab::Nodes.path()) { (view.messages().shell.nodes) }
                 }
             };
-            return view.framed(words.nothing_selected, "nodes", None, &content);
+            return view.page_with_sidebar(words.nothing_selected, "nodes", None, &content);
         }
         Ok(members) => members,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
     let title = match &members[..] {
         [member] => (words.remove_title_one)(&member.name),
@@ -195,16 +199,16 @@ fn removing(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response
     let ask = if members.len() == 1 { words.type_name } else { words.type_count };
     let typed = html! { input #typed name="typed" required autocomplete="off" spellcheck="false"; };
     let content = html! {
-        @if let [member] = &members[..] { (plate(view, member, &Markup::default())) }
+        @if let [member] = &members[..] { (member_header(view, member, &Markup::default())) }
         div.stack.page-narrow {
-            @if let Some(error) = error { (refused(view, error)) }
+            @if let Some(error) = error { (render_error(view, error)) }
             form.panel method="post" action="/remove" {
                 header { h2 { (title) } }
                 div.body {
                     ul.count {
                         @for member in &members {
                             li {
-                                (named(&member.id, &member.name)) "\u{a0}" (view.state(&member.state))
+                                (node_label(&member.id, &member.name)) "\u{a0}" (view.state(&member.state))
                                 input type="hidden" name="node" value=(member.id);
                             }
                         }
@@ -218,49 +222,49 @@ fn removing(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response
                         }
                     }
                     (field("typed", ask, "", &typed))
-                    @if needs_force { (check("force", words.force, words.force_help, false)) }
+                    @if needs_force { (checkbox("force", words.force, words.force_help, false)) }
                 }
                 div.foot {
                     button.btn.danger.primary {
                         @match &members[..] { [member] => ((words.remove)(&member.name)), _ => (title) }
                     }
-                    a.btn href=(Tab::Nodes.path()) { (view.words().shell.cancel) }
+                    a.btn href=(Tab::Nodes.path()) { (view.messages().shell.cancel) }
                 }
             }
         }
     };
     let current = members.first().filter(|_| members.len() == 1).map(|member| member.id.as_str());
-    answering(error, view.framed(&title, "nodes", current, &content))
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", current, &content))
 }
 
 #[derive(Default, Deserialize)]
-pub(super) struct Leaving {
+pub(super) struct LeaveForm {
     typed: String,
     force: Option<String>,
 }
 
 /// Shows the form that confirms leaving the cluster.
-pub(super) async fn ask_leave(view: View) -> Response {
-    leaving(&view, None)
+pub(super) async fn show_leave(view: View) -> Response {
+    leave_page(&view, None)
 }
 
-pub(super) async fn leave(view: View, Form(asked): Form<Leaving>) -> Response {
+pub(super) async fn leave(view: View, Form(asked): Form<LeaveForm>) -> Response {
     if !asked.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
-        let error = ApiError::new(ErrorCode::BadRequest, view.words().nodes.mistyped);
-        return leaving(&view, Some(&error));
+        let error = ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped);
+        return leave_page(&view, Some(&error));
     }
-    match view.ask(Leave { force: asked.force.is_some() }).await {
-        Ok(departure) => departed(&view, &departure),
-        Err(error) => leaving(&view, Some(&error)),
+    match view.call(Leave { force: asked.force.is_some() }).await {
+        Ok(departure) => left_page(&view, &departure),
+        Err(error) => leave_page(&view, Some(&error)),
     }
 }
 
 /// Renders the result of leaving. A user who signed in as a Unix user of this host stays signed in.
-fn departed(view: &View, departure: &Departure) -> Response {
-    let words = &view.words().nodes;
+fn left_page(view: &View, departure: &Departure) -> Response {
+    let words = &view.messages().nodes;
     let title = (words.departed)(&view.agent.names().0, &departure.datacenter.name);
     let ticket = view.asking.ticket.as_ref();
-    let stays = ticket.and_then(|ticket| view.agent.sign_in().after_leaving(ticket));
+    let stays = ticket.and_then(|ticket| view.agent.sign_in().reissue_after_leaving(ticket));
     let is_known = stays.is_some() || view.asking.from.is_none();
     let content = html! {
         div.stack {
@@ -273,42 +277,42 @@ fn departed(view: &View, departure: &Departure) -> Response {
                 }
                 div.foot { a.btn.primary href="/" { (words.go_on) } }
             }
-            @if let Some(notice) = &departure.notice { ul.todo.panel { (notices(from_ref(notice))) } }
+            @if let Some(notice) = &departure.notice { ul.todo.panel { (notice_items(from_ref(notice))) } }
         }
     };
     let mut response = view.page(&title, Width::Narrow, &content);
     if let Some(stays) = stays {
-        response.headers_mut().append(SET_COOKIE, cookie(&stays));
+        response.headers_mut().append(SET_COOKIE, session_cookie(&stays));
     }
     response
 }
 
-fn leaving(view: &View, error: Option<&ApiError>) -> Response {
-    let words = &view.words().nodes;
+fn leave_page(view: &View, error: Option<&ApiError>) -> Response {
+    let words = &view.messages().nodes;
     let member = match view.member(&view.agent.id()) {
         Ok(member) => member,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
     let title = (words.leave_title)(&view.datacenter());
     let needs_force = error.is_some_and(|error| error.code == ErrorCode::NeedsForce);
     let typed = html! { input #typed name="typed" required autocomplete="off" spellcheck="false"; };
     let content = html! {
-        (plate(view, member, &Markup::default()))
+        (member_header(view, member, &Markup::default()))
         div.stack.page-narrow {
-            @if let Some(error) = error { (refused(view, error)) }
+            @if let Some(error) = error { (render_error(view, error)) }
             form.panel method="post" action="/leave" {
                 header { h2 { (title) } }
                 div.body {
                     p { (words.leave_means) }
                     (field("typed", words.type_name, "", &typed))
-                    @if needs_force { (check("force", words.leave_force, words.leave_force_help, false)) }
+                    @if needs_force { (checkbox("force", words.leave_force, words.leave_force_help, false)) }
                 }
                 div.foot {
                     button.btn.danger.primary { ((words.leave_it)(&member.name)) }
-                    a.btn href={ "/nodes/" (member.id) } { (view.words().shell.cancel) }
+                    a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
                 }
             }
         }
     };
-    answering(error, view.framed(&title, "nodes", Some(&member.id), &content))
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", Some(&member.id), &content))
 }

@@ -8,10 +8,10 @@ use peerage_api::target::Target;
 use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
-use super::crest::linked;
 use super::datacenter::Tab;
 use super::filter::Filter;
-use super::page::{coded, sentence};
+use super::identicon::node_link;
+use super::page::{to_sentence, with_inline_code};
 use super::view::View;
 
 /// The filter keys that are supported in addition to those of a node selector.
@@ -20,17 +20,17 @@ const KEYS: [&str; 1] = ["path"];
 /// The query parameters of the list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct NodeListQuery {
     /// The filter.
     q: String,
     /// Set to include members that left or were removed.
     former: Option<String>,
 }
 
-pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
-    let words = &view.words().nodes;
+pub(super) async fn show(view: View, Query(query): Query<NodeListQuery>) -> Response {
+    let words = &view.messages().nodes;
     let (own, terms): (Vec<&str>, Vec<&str>) =
-        wanted.q.split_whitespace().partition(|term| term.starts_with("path:"));
+        query.q.split_whitespace().partition(|term| term.starts_with("path:"));
     // Match IDs and versions by prefix, since the web UI shows only the start of an ID.
     let begun = |term: &&str| {
         format!(
@@ -40,52 +40,52 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     };
     let (own, target) =
         (own.join(" "), Target::of_nodes(&terms.iter().map(begun).collect::<Vec<_>>().join(" ")));
-    let filter = Filter::read(&own, &KEYS);
+    let filter = Filter::parse(&own, &KEYS);
     let fits = |member: &Member| {
-        target.as_ref().is_ok_and(|it| it.picks(member))
-            && filter.fits(String::new, |_| member.path.clone())
+        target.as_ref().is_ok_and(|it| it.matches(member))
+            && filter.matches(String::new, |_| member.path.clone())
     };
-    let all = view.members().iter().filter(|m| wanted.former.is_some() || !m.state.is_gone());
-    let fitting: Vec<&Member> = all.clone().filter(|member| fits(member)).collect();
+    let all = view.members().iter().filter(|m| query.former.is_some() || !m.state.is_gone());
+    let matching: Vec<&Member> = all.clone().filter(|member| fits(member)).collect();
     let states = [MemberState::Alive, MemberState::Suspect, MemberState::Down];
     let facts = html! {
         @for state in states {
-            @let count = view.current().filter(|member| member.state == state).count();
-            @if count > 0 { li { ((words.states)(view.state_word(&state), count)) } }
+            @let count = view.current_members().filter(|member| member.state == state).count();
+            @if count > 0 { li { ((words.states)(view.state_label(&state), count)) } }
         }
     };
     let content = html! {
         section.panel {
             form.tools role="search" {
                 div.query {
-                    input type="search" name="q" value=(wanted.q) placeholder=(words.filter)
+                    input type="search" name="q" value=(query.q) placeholder=(words.filter)
                         aria-label=(words.filter_label) spellcheck="false";
                 }
                 label.check {
-                    input type="checkbox" name="former" value="1" checked[wanted.former.is_some()];
+                    input type="checkbox" name="former" value="1" checked[query.former.is_some()];
                     span.small { (words.with_former) }
                 }
                 button.btn { (words.apply) }
-                span role="status" { ((words.matching)(fitting.len(), all.count())) }
+                span role="status" { ((words.matching)(matching.len(), all.count())) }
             }
-            @if fitting.is_empty() {
+            @if matching.is_empty() {
                 div.nil {
                     h2 { (words.none_fits) }
-                    @if let Err(why) = &target { p.soft lang="en" { (sentence(why)) } }
+                    @if let Err(why) = &target { p.soft lang="en" { (to_sentence(why)) } }
                     a.btn href=(Tab::Nodes.path()) { (words.take_off) }
                 }
             } @else {
-                (table(&view, &fitting))
+                (table(&view, &matching))
             }
         }
     };
-    view.tab(Tab::Nodes, &facts, &content).await
+    view.tab_page(Tab::Nodes, &facts, &content).await
 }
 
 fn table(view: &View, members: &[&Member]) -> Markup {
-    let words = &view.words().nodes;
+    let words = &view.messages().nodes;
     let modifies = Verb::modify(Area::Member).on(Resource::Anywhere);
-    let may_not = view.may_not(modifies);
+    let may_not = view.denied_notice(modifies);
     let picks = may_not.is_none();
     html! {
         form action="/remove" {
@@ -108,7 +108,7 @@ fn table(view: &View, members: &[&Member]) -> Markup {
                         @if let Some(message) = &member.message {
                             tr.note data-key={ (member.id) "-note" } {
                                 @if picks { td {} }
-                                td colspan="9" lang="en" { (coded(&sentence(message))) }
+                                td colspan="9" lang="en" { (with_inline_code(&to_sentence(message))) }
                             }
                         }
                     }
@@ -120,7 +120,7 @@ fn table(view: &View, members: &[&Member]) -> Markup {
                     div.bulk {
                         b.js-only { span data-count="node" { "0" } " " (words.selected) }
                         span.acts.push { button.btn.danger { (words.remove_selected) } }
-                        span.why { (coded(words.remove_why)) }
+                        span.why { (with_inline_code(words.remove_why)) }
                     }
                 }
             }
@@ -129,7 +129,7 @@ fn table(view: &View, members: &[&Member]) -> Markup {
 }
 
 fn row(view: &View, member: &Member, picks: bool) -> Markup {
-    let words = &view.words().nodes;
+    let words = &view.messages().nodes;
     // The load of a node that is not online is stale.
     let is_alive = member.state == MemberState::Alive;
     let load = member.load.filter(|_| is_alive);
@@ -143,8 +143,8 @@ fn row(view: &View, member: &Member, picks: bool) -> Markup {
                     }
                 }
             }
-            td.lead-c { (linked(&member.id, &member.name)) @for tag in &member.tags { " " span.tag { (tag) } } }
-            td { (view.state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (view.words().guests.maintenance) } } }
+            td.lead-c { (node_link(&member.id, &member.name)) @for tag in &member.tags { " " span.tag { (tag) } } }
+            td { (view.state(&member.state)) @if member.maintenance.is_some() { " " span.tag { (view.messages().guests.maintenance) } } }
             td.num data-th=(words.heard) {
                 @if let Some(seen_s) = member.seen_s.filter(|_| !member.is_self) { (view.age(seen_s)) }
             }

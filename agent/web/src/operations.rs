@@ -8,22 +8,22 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::description::{Description, Descriptions, Field};
 use peerage_api::openapi::OPENAPI;
-use peerage_api::{Kind, Place};
+use peerage_api::{Kind, ParamLocation};
 use serde_json::{Map, Value};
 
-use super::page::{Width, coded, panel};
+use super::page::{Width, panel, with_inline_code};
 use super::view::View;
 
 pub(super) async fn show(view: View, request: Request) -> Response {
     // HTTP/2 puts the host in the URI, HTTP/1.1 in a header.
-    let told = request.uri().authority().map(|authority| authority.as_str());
-    let told = told.or_else(|| request.headers().get(HOST)?.to_str().ok());
-    let host = told.unwrap_or("localhost");
+    let authority_text = request.uri().authority().map(|authority| authority.as_str());
+    let authority_text = authority_text.or_else(|| request.headers().get(HOST)?.to_str().ok());
+    let host = authority_text.unwrap_or("localhost");
     let operations = Descriptions::new().operations;
     let mut areas: Vec<&str> = Vec::new();
     for operation in &operations {
-        if !areas.contains(&operation.verb.area.word()) {
-            areas.push(operation.verb.area.word());
+        if !areas.contains(&operation.verb.area.as_str()) {
+            areas.push(operation.verb.area.as_str());
         }
     }
     let content = html! {
@@ -44,8 +44,8 @@ pub(super) async fn show(view: View, request: Request) -> Response {
         } }
         @for area in areas {
             (panel(area, &html! {
-                @for operation in operations.iter().filter(|o| o.verb.area.word() == area) {
-                    (described(operation, host))
+                @for operation in operations.iter().filter(|o| o.verb.area.as_str() == area) {
+                    (operation_details(operation, host))
                 }
             }))
         }
@@ -54,15 +54,15 @@ pub(super) async fn show(view: View, request: Request) -> Response {
     view.page("API", Width::Wide, &content)
 }
 
-fn described(operation: &Description, host: &str) -> Markup {
+fn operation_details(operation: &Description, host: &str) -> Markup {
     html! {
         details id=(operation.name) {
             summary {
                 code { (operation.method.name()) " " (operation.path) }
                 br;
-                span.soft { (coded(&operation.summary)) }
+                span.soft { (with_inline_code(&operation.summary)) }
             }
-            @for paragraph in operation.text.split("\n\n") { p { (coded(paragraph)) } }
+            @for paragraph in operation.text.split("\n\n") { p { (with_inline_code(paragraph)) } }
             p { "Requires the privilege " code { (operation.verb) } "." }
             @if !operation.fields.is_empty() {
                 div.scroll {
@@ -79,16 +79,16 @@ fn described(operation: &Description, host: &str) -> Markup {
 
 fn row(field: &Field) -> Markup {
     let place = match field.place {
-        Place::Path => "the path",
-        Place::Query => "the query",
-        Place::Header(name) => name,
-        Place::Body => "the body",
+        ParamLocation::Path => "the path",
+        ParamLocation::Query => "the query",
+        ParamLocation::Header(name) => name,
+        ParamLocation::Body => "the body",
     };
     html! {
         tr {
             td { code { (field.name) } @if field.is_required { " (required)" } }
             td { (place) }
-            td { (coded(&field.text)) }
+            td { (with_inline_code(&field.text)) }
         }
     }
 }
@@ -102,15 +102,15 @@ fn example(operation: &Description, host: &str) -> String {
         let given = field.schema["examples"].get(0).cloned();
         let value = || given.clone().unwrap_or_else(|| field.name.to_uppercase().into());
         match field.place {
-            Place::Path => {
+            ParamLocation::Path => {
                 let value = value();
                 let text = value.as_str().unwrap_or_default();
                 path = path.replace(&format!("{{{}}}", field.name), text);
             }
-            Place::Query if field.is_required => {
+            ParamLocation::Query if field.is_required => {
                 query.push(format!("{}={}", field.name, value().as_str().unwrap_or_default()));
             }
-            Place::Body if field.is_required || given.is_some() => {
+            ParamLocation::Body if field.is_required || given.is_some() => {
                 body.insert(field.name.clone(), value());
             }
             _ => {}
@@ -123,7 +123,7 @@ fn example(operation: &Description, host: &str) -> String {
     if operation.kind == Kind::Raw {
         command.push_str(" -o FILE");
     }
-    if !operation.method.only_looks() {
+    if !operation.method.is_read_only() {
         let _ = write!(command, " -X {}", operation.method.name());
     }
     if !body.is_empty() {
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_example_can_be_pasted() {
+    fn curl_examples_are_ready_to_paste() {
         let operations = Descriptions::new().operations;
         let of = |name: &str| {
             let operation = operations.iter().find(|operation| operation.name == name).unwrap();

@@ -1,8 +1,8 @@
 //! The part of the join form that selects the addresses which this node advertises.
 
 use maud::{Markup, html};
-use peerage_api::links::{LinkWish, Links, OwnLink, SetLinks};
-use peerage_types::links::{ADDRESSES_MAX, Place};
+use peerage_api::links::{Links, OwnLink, RequestedLink, SetLinks};
+use peerage_types::links::{ADDRESSES_MAX, LinkAddress};
 
 use super::view::View;
 
@@ -26,42 +26,42 @@ impl OwnAddresses {
     }
 
     /// Records an address that the form showed.
-    pub(super) fn show(&mut self, address: String) {
+    pub(super) fn record_shown(&mut self, address: String) {
         if self.shown.len() < 2 * ADDRESSES_MAX && !self.shown.contains(&address) {
             self.shown.push(address);
         }
     }
 
     /// Returns whether the user has unchecked all addresses.
-    pub(super) fn are_refused(&self) -> bool {
+    pub(super) fn are_all_unchecked(&self) -> bool {
         self.chosen.is_empty() && !self.shown.is_empty()
     }
 
     /// Returns the request that sets the chosen links, or `None` if they are already set and not on
     /// trial. Existing links keep their priority and name.
-    pub(super) fn wish(&self, known: &[OwnLink], are_tried: bool) -> Option<SetLinks> {
+    pub(super) fn to_request(&self, known: &[OwnLink], are_tried: bool) -> Option<SetLinks> {
         let is_same = !are_tried && self.chosen.iter().eq(known.iter().map(|link| &link.address));
-        let wish = |address: &String| {
+        let to_spec = |address: &String| {
             let known = known.iter().find(|link| link.address == *address);
-            LinkWish {
+            RequestedLink {
                 address: address.clone(),
                 priority: known.map(|link| link.priority),
                 name: known.and_then(|link| link.name.clone()),
             }
         };
         (!is_same && !self.chosen.is_empty())
-            .then(|| SetLinks { links: self.chosen.iter().map(wish).collect(), try_for: None })
+            .then(|| SetLinks { links: self.chosen.iter().map(to_spec).collect(), try_for: None })
     }
 
     /// Renders the address fields.
     pub(super) fn fields(&self, view: &View, known: &Links) -> Markup {
-        let words = &view.words().join;
+        let words = &view.messages().join;
         let known = &known.links;
         let is_known = |address: &&String| known.iter().any(|link| link.address == **address);
         // An invalid address stays in the text field, so that the user can correct it.
         let (typed, wrong): (Vec<_>, Vec<_>) = (self.chosen.iter())
             .filter(|address| !is_known(address))
-            .partition(|address| address.parse::<Place>().is_ok());
+            .partition(|address| address.parse::<LinkAddress>().is_ok());
         let further =
             self.shown.iter().filter(|address| !is_known(address) && !wrong.contains(address));
         let mut further: Vec<&String> = further.collect();
@@ -105,19 +105,22 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_known_keeps_its_priority_and_its_name() {
+    fn existing_link_keeps_its_priority_and_name() {
         let known = [link("10.0.0.1:4747", 1, None), link("10.0.1.1:4747", 2, Some("storage"))];
         let mut addresses = OwnAddresses::default();
-        assert_eq!(addresses.wish(&known, false), None, "nothing was chosen");
-        addresses.show("10.0.0.1:4747".into());
-        assert!(addresses.are_refused());
+        assert_eq!(addresses.to_request(&known, false), None, "nothing was chosen");
+        addresses.record_shown("10.0.0.1:4747".into());
+        assert!(addresses.are_all_unchecked());
         addresses.choose("10.0.1.1:4747".into());
         addresses.choose("192.0.2.1".into());
-        let links = addresses.wish(&known, false).unwrap().links;
+        let links = addresses.to_request(&known, false).unwrap().links;
         assert_eq!((links[0].priority, links[0].name.as_deref()), (Some(2), Some("storage")));
-        assert_eq!(links[1], LinkWish { address: "192.0.2.1".into(), ..LinkWish::default() });
+        assert_eq!(
+            links[1],
+            RequestedLink { address: "192.0.2.1".into(), ..RequestedLink::default() }
+        );
         let same =
             OwnAddresses { chosen: known.iter().map(|k| k.address.clone()).collect(), ..addresses };
-        assert_eq!(same.wish(&known, false), None);
+        assert_eq!(same.to_request(&known, false), None);
     }
 }

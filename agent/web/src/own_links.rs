@@ -4,16 +4,16 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
-use peerage_api::links::{ConfirmLinks, GetLinks, LinkWish, Links, ResetLinks, SetLinks};
+use peerage_api::links::{ConfirmLinks, GetLinks, Links, RequestedLink, ResetLinks, SetLinks};
 use peerage_api::{ApiError, ErrorCode, Operation as _, Span};
 use peerage_model::access::Resource;
-use peerage_server::api::Answer;
+use peerage_server::api::ApiResult;
 use peerage_types::links::Priority;
 use serde::Deserialize;
 
 use super::change::TRY_SECONDS;
 use super::datacenter::Tab;
-use super::page::{answering, coded, field, wrong};
+use super::page::{error_notice, field, with_error_status, with_inline_code};
 use super::view::View;
 
 /// URL path of the page.
@@ -22,16 +22,16 @@ pub(super) const PATH: &str = "/links";
 /// The fields of the links form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Typed {
+pub(super) struct LinksForm {
     /// One link per line.
     links: String,
     /// The button that was pressed.
-    what: What,
+    what: LinksAction,
 }
 
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum What {
+enum LinksAction {
     #[default]
     Try,
     Set,
@@ -43,39 +43,39 @@ pub(super) async fn show(view: View) -> Response {
     page(&view, None).await
 }
 
-pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
-    match carry_out(&view, &typed).await {
+pub(super) async fn change(view: View, Form(typed): Form<LinksForm>) -> Response {
+    match apply_form(&view, &typed).await {
         Ok(_) => Redirect::to(PATH).into_response(),
         Err(error) => page(&view, Some((&typed.links, &error))).await,
     }
 }
 
-async fn carry_out(view: &View, typed: &Typed) -> Answer<Links> {
+async fn apply_form(view: &View, typed: &LinksForm) -> ApiResult<Links> {
     let try_for = match typed.what {
-        What::Keep => return view.ask(ConfirmLinks {}).await,
-        What::Auto => return view.ask(ResetLinks {}).await,
-        What::Try => Some(Span::seconds(TRY_SECONDS)),
-        What::Set => None,
+        LinksAction::Keep => return view.call(ConfirmLinks {}).await,
+        LinksAction::Auto => return view.call(ResetLinks {}).await,
+        LinksAction::Try => Some(Span::seconds(TRY_SECONDS)),
+        LinksAction::Set => None,
     };
-    let known = view.ask(GetLinks {}).await?;
-    let links = wished(&typed.links, &known);
+    let known = view.call(GetLinks {}).await?;
+    let links = parse_links(&typed.links, &known);
     let links = links.map_err(|error| ApiError::new(ErrorCode::BadRequest, error))?;
-    view.ask(SetLinks { links, try_for }).await
+    view.call(SetLinks { links, try_for }).await
 }
 
 /// Parses one link per line. Existing links keep their names.
-fn wished(lines: &str, known: &Links) -> Result<Vec<LinkWish>, String> {
+fn parse_links(lines: &str, known: &Links) -> Result<Vec<RequestedLink>, String> {
     let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
-    let wish = |line: &str| {
-        let wish: LinkWish = line.parse()?;
-        let same = known.links.iter().find(|link| link.address == wish.address);
-        Ok(LinkWish { name: same.and_then(|link| link.name.clone()), ..wish })
+    let spec = |line: &str| {
+        let spec: RequestedLink = line.parse()?;
+        let same = known.links.iter().find(|link| link.address == spec.address);
+        Ok(RequestedLink { name: same.and_then(|link| link.name.clone()), ..spec })
     };
-    lines.map(wish).collect()
+    lines.map(spec).collect()
 }
 
 /// Formats the links for the form, one per line.
-fn lines(links: &Links) -> String {
+fn format_links(links: &Links) -> String {
     let best = u64::from(Priority::BEST);
     let line = |(address, priority): (&String, u64)| match priority == best {
         true => address.clone(),
@@ -86,36 +86,36 @@ fn lines(links: &Links) -> String {
 }
 
 async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
-    let links = match view.ask(GetLinks {}).await {
+    let links = match view.call(GetLinks {}).await {
         Ok(links) => links,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().nodes;
+    let words = &view.messages().nodes;
     let title = (words.links_of)(&view.agent.names().0);
     // The buttons outside the form submit no text.
     let typed = refused.map(|(typed, _)| typed).filter(|typed| !typed.is_empty());
-    let typed = typed.map_or_else(|| lines(&links), str::to_owned);
+    let typed = typed.map_or_else(|| format_links(&links), str::to_owned);
     let content = html! {
         p.crumb {
             a href="/" { (view.datacenter()) }
-            a href=(Tab::Nodes.path()) { (view.words().shell.nodes) }
+            a href=(Tab::Nodes.path()) { (view.messages().shell.nodes) }
         }
         header.head { h1 { (title) } }
         div.stack.page-narrow {
-            @if let Some((_, error)) = refused { (wrong(error)) }
+            @if let Some((_, error)) = refused { (error_notice(error)) }
             @if let Some(until) = &links.tried_until {
                 // The page polls, so that it shows the restored links when the trial expires.
                 div.notice.warned data-again[view.seconds_until(until).is_some_and(|left| left <= TRY_SECONDS)] {
                     i.g.due aria-hidden="true" {}
                     form method="post" action=(PATH) {
                         p { ((words.links_tried)(until)) }
-                        button.btn.primary name="what" value="keep" { (view.words().settings.keep) }
+                        button.btn.primary name="what" value="keep" { (view.messages().settings.keep) }
                     }
                 }
             }
-            @match view.may_not(SetLinks::VERB.on(Resource::ThisNode)) {
+            @match view.denied_notice(SetLinks::VERB.on(Resource::ThisNode)) {
                 Some(why) => {
-                    section.panel { div.body { pre { (lines(&links)) } (why) } }
+                    section.panel { div.body { pre { (format_links(&links)) } (why) } }
                 }
                 None => {
                     form.panel method="post" action=(PATH) {
@@ -127,11 +127,11 @@ async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
                                     "\n" (typed)
                                 }
                             }))
-                            p.help { (coded(words.links_mean)) }
+                            p.help { (with_inline_code(words.links_mean)) }
                         }
                         div.foot {
-                            button.btn.primary name="what" value="try" { (view.words().settings.try_out) }
-                            button.btn name="what" value="set" { ((view.words().settings.save)(1)) }
+                            button.btn.primary name="what" value="try" { (view.messages().settings.try_out) }
+                            button.btn name="what" value="set" { ((view.messages().settings.save)(1)) }
                             @if links.source == "set" {
                                 button.btn name="what" value="auto" formnovalidate { (words.links_auto) }
                             }
@@ -142,7 +142,7 @@ async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
         }
     };
     let error = refused.map(|(_, error)| error);
-    answering(error, view.framed(&title, "nodes", None, &content))
+    with_error_status(error, view.page_with_sidebar(&title, "nodes", None, &content))
 }
 
 #[cfg(test)]
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_page_shows_says_the_same_when_it_is_sent_back() {
+    fn links_round_trip_through_the_form() {
         let link = |address: &str, priority, name: Option<&str>| OwnLink {
             address: address.to_owned(),
             rank: 1,
@@ -170,13 +170,14 @@ mod tests {
             links,
             peers: Vec::new(),
         };
-        let shown = lines(&known);
+        let shown = format_links(&known);
         assert_eq!(shown, "10.0.0.1:4747\n10.0.1.1:4747@2");
-        let wished = wished(&format!("{}\r\n\r\n", shown.replace('\n', "\r\n")), &known).unwrap();
-        let parts = |wish: &LinkWish| (wish.address.clone(), wish.name.clone());
-        let parts: Vec<_> = wished.iter().map(parts).collect();
+        let parsed =
+            parse_links(&format!("{}\r\n\r\n", shown.replace('\n', "\r\n")), &known).unwrap();
+        let parts = |spec: &RequestedLink| (spec.address.clone(), spec.name.clone());
+        let parts: Vec<_> = parsed.iter().map(parts).collect();
         let expected = [("10.0.0.1:4747", None), ("10.0.1.1:4747", Some("storage".to_owned()))];
         assert_eq!(parts, expected.map(|(address, name)| (address.to_owned(), name)));
-        assert_eq!(wished[1].priority, Some(2));
+        assert_eq!(parsed[1].priority, Some(2));
     }
 }

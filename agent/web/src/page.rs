@@ -11,12 +11,12 @@ use peerage_guide::TOPICS;
 use peerage_model::access::Right;
 
 use super::assets::{ICON, SCRIPT, STYLE};
-use super::crest::{SPRITE, crest, drawing};
+use super::i18n::Language;
+use super::identicon::{SPRITE, identicon, sprite_icon};
 use super::view::{LANGUAGE, THEME, Theme, View};
-use super::words::Language;
 
 /// Maximum number of nodes listed in the maintenance banner.
-const NAMED_MAX: usize = 8;
+const BANNER_NODES_MAX: usize = 8;
 
 /// The width of a page without a sidebar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,25 +39,25 @@ impl Width {
 impl View {
     /// Renders a page without a sidebar.
     pub(super) fn page(&self, title: &str, width: Width, content: &Markup) -> Response {
-        let body = html! { (self.bar(None)) main #main { (self.banners()) (content) } };
+        let body = html! { (self.top_bar(None)) main #main { (self.banners()) (content) } };
         self.document(title, width.class(), &body)
     }
 
     /// Returns whether the page updates live. Responses to forms do not, because they may contain a
     /// secret that is shown only once. Neither do pages without cluster state.
-    fn follows(&self) -> bool {
+    fn is_live(&self) -> bool {
         let is_still =
             ["/guide", "/api", "/account"].iter().any(|still| self.here.starts_with(still));
-        !self.is_answer && !is_still && self.asking.who.is_ok()
+        !self.is_form_response && !is_still && self.asking.who.is_ok()
     }
 
     /// Renders a complete HTML document.
     pub(super) fn document(&self, title: &str, class: &str, body: &Markup) -> Response {
-        let (node, words) = (self.agent.names().0, &self.words().shell);
-        let edition = self.follows().then_some(&self.edition);
+        let (node, words) = (self.agent.names().0, &self.messages().shell);
+        let edition = self.is_live().then_some(&self.revision);
         let markup = html! {
             (DOCTYPE)
-            html lang=(self.language.tag()) data-theme=[self.theme.map(Theme::word)]
+            html lang=(self.language.tag()) data-theme=[self.theme.map(Theme::as_str)]
                 data-units=(words.units) data-edition=[edition]
             {
                 head {
@@ -79,11 +79,11 @@ impl View {
     }
 
     /// Renders the top bar. `guide` is the topic of the guide that explains the page.
-    pub(super) fn bar(&self, guide: Option<&str>) -> Markup {
-        let ((node, datacenter), words) = (self.agent.names(), &self.words().shell);
+    pub(super) fn top_bar(&self, guide: Option<&str>) -> Markup {
+        let ((node, datacenter), words) = (self.agent.names(), &self.messages().shell);
         let is_member = datacenter.is_some() && self.asking.who.is_ok();
         let seat = html! {
-            (crest(&self.agent.id(), false))
+            (identicon(&self.agent.id(), false))
             span { small { (if is_member { words.seen_from } else { words.this_is }) } " " (node) }
         };
         html! {
@@ -92,7 +92,7 @@ impl View {
                     button.icon.menu popovertarget="tree" aria-label=(words.show_tree) {}
                 }
                 a.brand href="/" {
-                    (drawing("mark", "mark"))
+                    (sprite_icon("mark", "mark"))
                     span { (datacenter.as_deref().unwrap_or("peerage")) }
                 }
                 @if is_member {
@@ -101,7 +101,7 @@ impl View {
                         kbd.js-only aria-hidden="true" { "/" }
                     }
                     // Without JavaScript, offer a reload link.
-                    @if self.follows() {
+                    @if self.is_live() {
                         span.live #live {
                             a.no-js href=(self.here) { (words.reload) }
                             span.s.alive.js-only data-old=(words.old) { (words.live) }
@@ -113,7 +113,7 @@ impl View {
                 }
                 a.icon href={ "/guide/" (guide.unwrap_or(TOPICS[0].name)) } title=(words.about_this)
                     aria-label=(words.about_this) { "?" }
-                (self.menu())
+                (self.user_menu())
             }
         }
     }
@@ -121,11 +121,11 @@ impl View {
     /// Renders the banners for impersonation and for nodes in maintenance, and the script's
     /// templates for a lost connection or session.
     pub(super) fn banners(&self) -> Markup {
-        let (node, words) = (self.agent.names().0, &self.words().shell);
-        let others = self.current().filter(|member| !member.is_self);
+        let (node, words) = (self.agent.names().0, &self.messages().shell);
+        let others = self.current_members().filter(|member| !member.is_self);
         let mut others = others.filter_map(|member| Some((member, member.web.as_ref()?)));
         html! {
-            @if let (Some(_), Ok(user)) = (&self.really, &self.asking.who) {
+            @if let (Some(_), Ok(user)) = (&self.impersonator, &self.asking.who) {
                 div.banner {
                     p { b { ((words.as_other)(&user.to_string())) } }
                     form.acts method="post" action="/eyes" {
@@ -134,7 +134,7 @@ impl View {
                     }
                 }
             }
-            (self.maintenances())
+            (self.maintenance_banner())
             template #lost {
                 div.banner role="alert" {
                     p {
@@ -156,13 +156,13 @@ impl View {
     }
 
     /// Renders the banner of the nodes in maintenance, with details if it concerns a single node.
-    fn maintenances(&self) -> Markup {
-        let words = &self.words().guests;
+    fn maintenance_banner(&self) -> Markup {
+        let words = &self.messages().guests;
         let all: Vec<_> =
-            self.current().filter_map(|it| Some((it, it.maintenance.as_ref()?))).collect();
+            self.current_members().filter_map(|it| Some((it, it.maintenance.as_ref()?))).collect();
         let names: Vec<&str> =
-            all.iter().take(NAMED_MAX).map(|(member, _)| &*member.name).collect();
-        let names = names.join(", ") + if all.len() > NAMED_MAX { ", …" } else { "" };
+            all.iter().take(BANNER_NODES_MAX).map(|(member, _)| &*member.name).collect();
+        let names = names.join(", ") + if all.len() > BANNER_NODES_MAX { ", …" } else { "" };
         let alone = all.iter().find(|(member, _)| all.len() == 1 || self.here.contains(&member.id));
         html! {
             @if !all.is_empty() {
@@ -186,8 +186,8 @@ impl View {
     }
 
     /// Renders the user menu.
-    fn menu(&self) -> Markup {
-        let words = &self.words().shell;
+    fn user_menu(&self) -> Markup {
+        let words = &self.messages().shell;
         let who = self.asking.who.as_ref().ok();
         let choice = |name: &str, value: &str, text: &str, is_now: bool| {
             html! {
@@ -208,7 +208,7 @@ impl View {
                     a href="/guide" { (words.guide) }
                     // Changing a preference reloads the page, which would lose the response to a
                     // form, such as a secret that is shown only once.
-                    @if !self.is_answer {
+                    @if !self.is_form_response {
                     form method="post" action="/look" {
                         input type="hidden" name="to" value=(self.here);
                         p.small.soft { (words.language) }
@@ -230,47 +230,47 @@ impl View {
     }
 
     /// Renders an error page in place of the requested page.
-    pub(super) fn failed(&self, error: &ApiError) -> Response {
-        let words = &self.words().shell;
+    pub(super) fn error_page(&self, error: &ApiError) -> Response {
+        let words = &self.messages().shell;
         let content = html! {
             header.head { h1 { (words.not_shown) } }
             div.stack.page-narrow {
-                (wrong(error))
+                (error_notice(error))
                 div.acts {
                     @if self.here != "/" { a.btn href="/" { (words.summary) } }
                     @if self.asking.who.is_ok() { a.btn href="/account" { (words.account) } }
                 }
             }
         };
-        answering(Some(error), self.page(words.not_shown, Width::Narrow, &content))
+        with_error_status(Some(error), self.page(words.not_shown, Width::Narrow, &content))
     }
 
     /// Renders why the user lacks a privilege, in place of a form. Returns `None` if the user has
     /// it.
-    pub(super) fn may_not(&self, right: Right<'_>) -> Option<Markup> {
-        let reason = self.why_not(right)?;
+    pub(super) fn denied_notice(&self, right: Right<'_>) -> Option<Markup> {
+        let reason = self.denial_reason(right)?;
         Some(html! {
             div.why {
-                p { (self.words().shell.may_not) }
-                p lang="en" { (sentence(&reason)) }
+                p { (self.messages().shell.may_not) }
+                p lang="en" { (to_sentence(&reason)) }
             }
         })
     }
 
     /// Renders a button that copies the text of the element with this ID. Without JavaScript it is
     /// hidden.
-    pub(super) fn copying(&self, what: &str) -> Markup {
-        let words = &self.words().shell;
+    pub(super) fn copy_button(&self, what: &str) -> Markup {
+        let words = &self.messages().shell;
         html! {
             button.btn.js-only type="button" data-copy=(what) data-done=(words.copied) {
-                (drawing("copy", "")) (words.copy)
+                (sprite_icon("copy", "")) (words.copy)
             }
         }
     }
 }
 
 /// Sets a page's HTTP status to that of the error, if there is one.
-pub(super) fn answering(error: Option<&ApiError>, mut page: Response) -> Response {
+pub(super) fn with_error_status(error: Option<&ApiError>, mut page: Response) -> Response {
     let status = error.and_then(|error| StatusCode::from_u16(error.code.http_status()).ok());
     if let Some(status) = status {
         *page.status_mut() = status;
@@ -279,20 +279,20 @@ pub(super) fn answering(error: Option<&ApiError>, mut page: Response) -> Respons
 }
 
 /// Renders an API error and its hint, marked as English.
-pub(super) fn wrong(error: &ApiError) -> Markup {
+pub(super) fn error_notice(error: &ApiError) -> Markup {
     html! {
         div.notice.bad role="alert" {
             i.g.fail aria-hidden="true" {}
             div lang="en" {
-                p { b { (coded(&sentence(&error.message))) } }
-                @if let Some(hint) = &error.hint { p { (coded(&sentence(hint))) } }
+                p { b { (with_inline_code(&to_sentence(&error.message))) } }
+                @if let Some(hint) = &error.hint { p { (with_inline_code(&to_sentence(hint))) } }
             }
         }
     }
 }
 
 /// Renders a localized validation error.
-pub(super) fn amiss(message: &str) -> Markup {
+pub(super) fn validation_notice(message: &str) -> Markup {
     html! {
         div.notice.bad role="alert" {
             i.g.fail aria-hidden="true" {}
@@ -302,17 +302,17 @@ pub(super) fn amiss(message: &str) -> Markup {
 }
 
 /// First words of API messages that are safe to capitalize, since they are not names.
-const FIRST_WORDS: [&str; 24] = [
+const CAPITALIZABLE_WORDS: [&str; 24] = [
     "a", "all", "an", "another", "as", "check", "choose", "either", "if", "it", "its", "look",
     "make", "no", "nothing", "only", "open", "set", "that", "the", "there", "this", "wait", "you",
 ];
 
 /// Formats an API message as a sentence: capitalizes it unless it starts with a name, and adds a
 /// full stop.
-pub(super) fn sentence(message: &str) -> String {
+pub(super) fn to_sentence(message: &str) -> String {
     let first = message.split([' ', ',']).next().unwrap_or_default();
     let mut sentence = message.to_owned();
-    if FIRST_WORDS.contains(&first)
+    if CAPITALIZABLE_WORDS.contains(&first)
         && let Some(letter) = sentence.get_mut(..1)
     {
         letter.make_ascii_uppercase();
@@ -324,7 +324,7 @@ pub(super) fn sentence(message: &str) -> String {
 }
 
 /// Renders text in which backticks mark inline code.
-pub(super) fn coded(text: &str) -> Markup {
+pub(super) fn with_inline_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 0 { (part) } @else { code { (part) } }
@@ -333,14 +333,14 @@ pub(super) fn coded(text: &str) -> Markup {
 }
 
 /// Renders a node's notices as list items.
-pub(super) fn notices(notices: &[Notice]) -> Markup {
+pub(super) fn notice_items(notices: &[Notice]) -> Markup {
     html! {
         @for notice in notices {
             li {
                 i.g.warn aria-hidden="true" {}
                 div lang="en" {
-                    p.say { (coded(&sentence(&notice.message))) }
-                    @if let Some(hint) = &notice.hint { p { (coded(&sentence(hint))) } }
+                    p.say { (with_inline_code(&to_sentence(&notice.message))) }
+                    @if let Some(hint) = &notice.hint { p { (with_inline_code(&to_sentence(hint))) } }
                 }
             }
         }
@@ -348,7 +348,7 @@ pub(super) fn notices(notices: &[Notice]) -> Markup {
 }
 
 /// Returns the first eight characters of an ID.
-pub(super) fn short(id: &str) -> &str {
+pub(super) fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
 
@@ -363,13 +363,13 @@ pub(super) fn field(id: &str, label: &str, help: &str, control: &Markup) -> Mark
         div.field {
             label for=(id) { (label) }
             (control)
-            @if !help.is_empty() { p.help { (coded(help)) } }
+            @if !help.is_empty() { p.help { (with_inline_code(help)) } }
         }
     }
 }
 
 /// Renders a checkbox with a label and a help text.
-pub(super) fn check(name: &str, label: &str, help: &str, is_on: bool) -> Markup {
+pub(super) fn checkbox(name: &str, label: &str, help: &str, is_on: bool) -> Markup {
     html! {
         label.check {
             input type="checkbox" name=(name) value="true" checked[is_on];

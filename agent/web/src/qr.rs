@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use qrcode::{Color, EcLevel, QrCode};
 
 /// Renders `text` as a QR code. Renders nothing if it exceeds the capacity of the largest code.
-pub(super) fn code_of(text: &str) -> Markup {
+pub(super) fn render_qr(text: &str) -> Markup {
     let Ok(code) = QrCode::with_error_correction_level(text, EcLevel::L) else {
         return Markup::default();
     };

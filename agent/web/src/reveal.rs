@@ -8,29 +8,29 @@ use peerage_api::settings::GetDocument;
 
 use super::page::panel;
 use super::settings::{crumbs, page_of};
-use super::value::text_of;
+use super::value::format_value;
 use super::view::View;
 
 pub(super) async fn reveal(view: View, Path(path): Path<String>) -> Response {
     // The event would be attributed to the impersonated user.
-    if view.really.is_some() {
-        return view.failed(&super::other_eyes::only_looks());
+    if view.impersonator.is_some() {
+        return view.error_page(&super::impersonate::read_only_error());
     }
     let document = match view
-        .ask(GetDocument { path: path.clone(), reveal: true, ..GetDocument::default() })
+        .call(GetDocument { path: path.clone(), reveal: true, ..GetDocument::default() })
         .await
     {
         Ok(document) => document.make(),
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     let fields = html! {
         dl.kv {
             @for (field, value) in &document.fields {
                 dt { code { (field) } }
                 @match document.unopened.get(field) {
                     Some(why) => dd lang="en" { span.s.wrap.warn { (why) } },
-                    None => dd { code.break { (text_of(value)) } },
+                    None => dd { code.break { (format_value(value)) } },
                 }
             }
         }
@@ -40,5 +40,5 @@ pub(super) async fn reveal(view: View, Path(path): Path<String>) -> Response {
         header.head { h1 { (path) } div.acts { a.btn href=(page_of(&path)) { (words.to_form) } } }
         div.stack { (panel(words.fields, &fields)) }
     };
-    view.framed(&path, "settings", None, &content)
+    view.page_with_sidebar(&path, "settings", None, &content)
 }

@@ -4,13 +4,13 @@ use maud::{Markup, html};
 use peerage_api::settings::StampedDocument;
 use peerage_model::settings::{Help, Kind, Rule, Section, TYPE};
 use peerage_types::sealing::is_sealed;
-use peerage_types::values::{self, TypedError};
+use peerage_types::values::{self, CliValueError};
 use serde_json::Value;
 
-use super::page::coded;
-use super::value::{in_line, text_of};
+use super::i18n::Language;
+use super::page::with_inline_code;
+use super::value::{format_inline, format_value};
 use super::view::View;
-use super::words::Language;
 
 /// The form input that stands for the empty string.
 const EMPTY: &str = "\"\"";
@@ -19,14 +19,14 @@ const EMPTY: &str = "\"\"";
 const IN_FORCE_CHARS_MAX: usize = 4_000;
 
 /// The fields that a document form offers.
-pub(super) struct Offer {
+pub(super) struct FormSchema {
     section: &'static Section,
     rules: Vec<&'static Rule>,
     /// Whether the type must be chosen first.
     pub(super) lacks_type: bool,
 }
 
-impl Offer {
+impl FormSchema {
     /// Returns the fields allowed at `path`, or `None` if it is not in a section. `type_of` is the
     /// current value of the `type` field.
     pub(super) fn of(path: &str, type_of: Option<&str>) -> Option<Self> {
@@ -54,10 +54,10 @@ impl Offer {
         let Some(rule) = self.rules.iter().find(|rule| rule.name == field) else {
             return Markup::default();
         };
-        let words = &view.words().settings;
+        let words = &view.messages().settings;
         html! {
             p.help {
-                (coded(said(rule.help, view.language))) (words.stop)
+                (with_inline_code(localized_help(rule.help, view.language))) (words.stop)
                 @if let Some(default) = rule.default { " " ((words.default)(default)) }
                 @if rule.fixed { " " (words.fixed) }
             }
@@ -75,7 +75,12 @@ impl Offer {
         let options: Vec<(&str, String)> = if field == TYPE && !self.section.types.is_empty() {
             let types = self.section.types.iter();
             types
-                .map(|one| (one.name, format!("{} ({})", said(one.help, view.language), one.name)))
+                .map(|one| {
+                    (
+                        one.name,
+                        format!("{} ({})", localized_help(one.help, view.language), one.name),
+                    )
+                })
                 .collect()
         } else {
             match self.rules.iter().find(|rule| rule.name == field)?.kind {
@@ -99,33 +104,33 @@ impl Offer {
     }
 
     /// Returns whether the field may have several lines.
-    pub(super) fn has_lines(&self, field: &str) -> bool {
+    pub(super) fn is_multiline(&self, field: &str) -> bool {
         let rule = self.rules.iter().find(|rule| rule.name == field);
         rule.is_some_and(|rule| matches!(rule.kind, Kind::Text(form) if form.has_lines()))
     }
 
     /// Returns a valid example value, for use as a placeholder.
     pub(super) fn example(&self, field: &str) -> String {
-        let rule = self.rules.iter().find(|rule| rule.name == field && !is_free(&rule.kind));
-        rule.map(|rule| text_in_form(&typed(&rule.kind.example()))).unwrap_or_default()
+        let rule = self.rules.iter().find(|rule| rule.name == field && !is_free_text(&rule.kind));
+        rule.map(|rule| format_list(&parse_example(&rule.kind.example()))).unwrap_or_default()
     }
 }
 
 /// Returns whether the field takes free text, so that an example would not help.
-fn is_free(kind: &Kind) -> bool {
+fn is_free_text(kind: &Kind) -> bool {
     match kind {
         Kind::Text(form) => form.fits("any words"),
-        Kind::List(each) | Kind::Named(each) => is_free(each),
+        Kind::List(each) | Kind::Named(each) => is_free_text(each),
         _ => false,
     }
 }
 
-fn typed(example: &str) -> Value {
+fn parse_example(example: &str) -> Value {
     serde_json::from_str(example).unwrap_or_else(|_| Value::String(example.to_owned()))
 }
 
 /// Returns a help text in the user's language.
-pub(super) fn said(help: Help, language: Language) -> &'static str {
+pub(super) fn localized_help(help: Help, language: Language) -> &'static str {
     match language {
         Language::English => help.english,
         Language::Chinese => help.chinese,
@@ -134,36 +139,40 @@ pub(super) fn said(help: Help, language: Language) -> &'static str {
 
 /// Parses form input into a value. A text field takes the input verbatim, except that `""` means
 /// the empty string.
-pub(super) fn typed_in_form(path: &str, field: &str, text: &str) -> Result<Value, TypedError> {
+pub(super) fn parse_form_value(
+    path: &str,
+    field: &str,
+    text: &str,
+) -> Result<Value, CliValueError> {
     let rule = Section::of(path).and_then(|section| section.rule(field));
     match rule.map(|rule| rule.kind) {
         Some(Kind::Text(_)) if text != EMPTY => Ok(text.into()),
-        _ => values::typed(text),
+        _ => values::parse_cli_value(text),
     }
 }
 
 /// Formats a field value for a form. A list of plain words is shown without brackets.
-pub(super) fn text_of_field(path: &str, field: &str, value: &Value) -> String {
+pub(super) fn format_field(path: &str, field: &str, value: &Value) -> String {
     let rule = Section::of(path).and_then(|section| section.rule(field));
     match rule.map(|rule| rule.kind) {
         // Leave the input empty: the secret is kept unless a new one is entered.
         _ if is_sealed(value) => String::new(),
-        Some(Kind::List(_)) => text_in_form(value),
+        Some(Kind::List(_)) => format_list(value),
         Some(Kind::Text(_)) => match value {
             Value::String(text) if !text.is_empty() && !text.contains('\r') => text.clone(),
-            value => text_of(value),
+            value => format_value(value),
         },
-        _ => text_of(value),
+        _ => format_value(value),
     }
 }
 
-fn text_in_form(value: &Value) -> String {
+fn format_list(value: &Value) -> String {
     let is_plain = |text: &str| {
         let marks = [',', '"', '[', '{'];
         !text.is_empty()
             && text.trim() == text
             && !text.contains(marks)
-            && text_of(&text.into()) == text
+            && format_value(&text.into()) == text
     };
     let words = value.as_array().map(|values| {
         let words = values.iter().map(|value| value.as_str().filter(|text| is_plain(text)));
@@ -171,13 +180,13 @@ fn text_in_form(value: &Value) -> String {
     });
     match words {
         Some(Some(words)) if !words.is_empty() => words.join(", "),
-        _ => text_of(value),
+        _ => format_value(value),
     }
 }
 
 /// Renders the schema violations of a document and its last valid state.
-pub(super) fn unfit(view: &View, document: Option<&StampedDocument>) -> Markup {
-    let words = &view.words().settings;
+pub(super) fn violations_notice(view: &View, document: Option<&StampedDocument>) -> Markup {
+    let words = &view.messages().settings;
     let Some(document) = document.filter(|document| !document.faults.is_empty()) else {
         return Markup::default();
     };
@@ -189,7 +198,7 @@ pub(super) fn unfit(view: &View, document: Option<&StampedDocument>) -> Markup {
                 ul { @for fault in &document.faults { li { (fault) } } }
                 @match &document.in_force {
                     Some(fields) if fields.is_empty() => { p { (words.nothing_in_force) } }
-                    Some(fields) => { p { (words.in_force) " " code.break { (in_line(fields, IN_FORCE_CHARS_MAX)) } } }
+                    Some(fields) => { p { (words.in_force) " " code.break { (format_inline(fields, IN_FORCE_CHARS_MAX)) } } }
                     None => {}
                 }
             }

@@ -7,7 +7,7 @@ use super::view::View;
 
 /// Renders these sessions. `end` renders the control that ends one.
 pub(super) fn table(view: &View, sessions: &[Session], end: impl Fn(&Session) -> Markup) -> Markup {
-    let words = &view.words().account;
+    let words = &view.messages().account;
     html! {
         table.cards {
             thead {
@@ -26,7 +26,7 @@ pub(super) fn table(view: &View, sessions: &[Session], end: impl Fn(&Session) ->
                         td data-th=(words.on) { b { (session.node) } }
                         td data-th=(words.from) { (session.address.as_deref().unwrap_or_default()) }
                         @let browser = session.browser.as_deref().unwrap_or_default();
-                        td.soft data-th=(words.browser) title=(browser) { (browser_named(browser)) }
+                        td.soft data-th=(words.browser) title=(browser) { (browser_name(browser)) }
                         td.num { @if !session.current { (end(session)) } }
                     }
                 }
@@ -36,7 +36,7 @@ pub(super) fn table(view: &View, sessions: &[Session], end: impl Fn(&Session) ->
 }
 
 /// Returns a short browser and OS name for a `User-Agent` header.
-fn browser_named(agent: &str) -> String {
+fn browser_name(agent: &str) -> String {
     let named = |names: &[(&str, &'static str)]| {
         names.iter().find(|(mark, _)| agent.contains(mark)).map(|(_, name)| *name)
     };

@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Query;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::secrets::{ExposedSecret, ListExposed, OF_USERS};
+use peerage_api::secrets::{ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
 use peerage_model::certs::{ACCOUNTS, AUTHORITY};
 use peerage_model::settings::SECTIONS;
-use peerage_server::api::Due;
+use peerage_server::api::Lazy;
 use serde::Deserialize;
 use tokio::task::yield_now;
 
 use super::datacenter::Tab;
 use super::filter::Filter;
-use super::page::{coded, field};
-use super::section::said;
-use super::value::in_line;
+use super::page::{field, with_inline_code};
+use super::section::localized_help;
+use super::value::format_inline;
 use super::view::View;
 use super::{all_settings, backup};
 
@@ -35,7 +35,7 @@ const SEARCHED_CHARS_MAX: usize = 4000;
 /// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct SettingsListQuery {
     /// The filter.
     q: String,
     /// The section: the part of a path before the first `/`.
@@ -55,7 +55,7 @@ pub(super) fn crumbs(view: &View, path: &str) -> Markup {
     html! {
         p.crumb {
             a href="/" { (view.datacenter()) }
-            a href=(Tab::Settings.path()) { (view.words().shell.settings) }
+            a href=(Tab::Settings.path()) { (view.messages().shell.settings) }
             a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) } { (section) }
         }
     }
@@ -64,44 +64,44 @@ pub(super) fn crumbs(view: &View, path: &str) -> Markup {
 impl View {
     /// Returns the conflicting fields as (document path, field) pairs.
     async fn conflicts(&self) -> impl Iterator<Item = (String, String)> {
-        let conflicts = self.ask(ListConflicts {}).await;
-        let conflicts = conflicts.into_iter().flatten().map(Due::make);
+        let conflicts = self.call(ListConflicts {}).await;
+        let conflicts = conflicts.into_iter().flatten().map(Lazy::make);
         conflicts.map(|Conflict { path, field, .. }| (path, field))
     }
 
     /// Returns the conflicting fields of one document.
-    pub(super) async fn contested(&self, path: &str) -> Vec<String> {
+    pub(super) async fn conflicting_fields(&self, path: &str) -> Vec<String> {
         let conflicts = self.conflicts().await;
         conflicts.filter(|(of, _)| of == path).map(|(_, field)| field).collect()
     }
 }
 
-pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
-    if let Some(path) = wanted.path.as_deref().map(str::trim).filter(|path| !path.is_empty()) {
+pub(super) async fn show(view: View, Query(query): Query<SettingsListQuery>) -> Response {
+    if let Some(path) = query.path.as_deref().map(str::trim).filter(|path| !path.is_empty()) {
         return Redirect::to(&page_of(path)).into_response();
     }
-    let listed = view.ask(ListDocuments { full: true, ..ListDocuments::default() }).await;
-    let (documents, sight) = match listed.and_then(|list| Ok((list, view.sight()?))) {
+    let listed = view.call(ListDocuments { full: true, ..ListDocuments::default() }).await;
+    let (documents, visibility) = match listed.and_then(|list| Ok((list, view.visibility()?))) {
         Ok(found) => found,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().settings;
-    let filter = Filter::read(&wanted.q, &[]);
-    let (mut sections, mut shown, mut all, mut fitting) = (BTreeMap::new(), Vec::new(), 0, 0);
+    let words = &view.messages().settings;
+    let filter = Filter::parse(&query.q, &[]);
+    let (mut sections, mut shown, mut all, mut matching) = (BTreeMap::new(), Vec::new(), 0, 0);
     // Build the documents one at a time and keep only those shown, to bound memory.
     for document in documents {
         let document = document.make();
-        if !sight.shows(&document) {
+        if !visibility.is_visible(&document) {
             continue;
         }
         all += 1;
         let section = section(&document.path).to_owned();
-        let is_in = wanted.section.is_empty() || section == wanted.section;
+        let is_in = query.section.is_empty() || section == query.section;
         *sections.entry(section).or_insert(0) += 1;
         // Yield, so that a long list does not starve other tasks.
         yield_now().await;
-        if is_in && fits(&filter, &document) {
-            fitting += 1;
+        if is_in && matches_filter(&filter, &document) {
+            matching += 1;
             if shown.len() < SHOWN_MAX {
                 shown.push(document);
             }
@@ -110,9 +110,9 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
     let contested = view.conflicts().await.map(|(path, _)| path).collect();
     let facts = html! { li { ((words.documents)(all)) } };
     let content = html! {
-        @if all > 0 { (sub(&view, &wanted, &sections, all)) }
+        @if all > 0 { (section_nav(&view, &query, &sections, all)) }
         div.stack {
-            (exposed(&view).await)
+            (exposed_secrets_notice(&view).await)
             section.panel {
                 @if all == 0 {
                     div.nil {
@@ -122,33 +122,33 @@ pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
                     }
                 } @else {
                     form.tools role="search" {
-                        input type="hidden" name="section" value=(wanted.section);
+                        input type="hidden" name="section" value=(query.section);
                         div.query {
-                            input type="search" name="q" value=(wanted.q) placeholder=(words.filter)
+                            input type="search" name="q" value=(query.q) placeholder=(words.filter)
                                 aria-label=(words.filter_label) spellcheck="false";
                         }
-                        button.btn { (view.words().nodes.apply) }
-                        span role="status" { ((view.words().nodes.matching)(fitting, all)) }
+                        button.btn { (view.messages().nodes.apply) }
+                        span role="status" { ((view.messages().nodes.matching)(matching, all)) }
                     }
                     @if shown.is_empty() { div.nil { h2 { (words.none_fits) } } }
                     @else { (table(&view, &shown, &contested)) }
-                    @if fitting > shown.len() {
-                        div.foot { span.why { ((words.more)(fitting - shown.len())) } }
+                    @if matching > shown.len() {
+                        div.foot { span.why { ((words.more)(matching - shown.len())) } }
                     }
                 }
             }
-            (opening(&view))
+            (new_document_form(&view))
             (all_settings::panel(&view))
             (backup::panel(&view))
         }
     };
-    view.tab(Tab::Settings, &facts, &content).await
+    view.tab_page(Tab::Settings, &facts, &content).await
 }
 
 /// Renders a warning about secrets that former members still know.
-async fn exposed(view: &View) -> Markup {
-    let words = &view.words().settings;
-    let exposed: Vec<ExposedSecret> = view.listed(ListExposed {}).await;
+async fn exposed_secrets_notice(view: &View) -> Markup {
+    let words = &view.messages().settings;
+    let exposed: Vec<ExposedSecret> = view.visible_items(ListExposed {}).await;
     if exposed.is_empty() {
         return Markup::default();
     }
@@ -160,10 +160,10 @@ async fn exposed(view: &View) -> Markup {
                 ul {
                     @for ExposedSecret { path, field, known_to } in exposed.iter().take(SHOWN_MAX) {
                         li {
-                            a href=(place_of(path)) { (path) } " " code { (field) } ": "
+                            a href=(rotation_url(path)) { (path) } " " code { (field) } ": "
                             @if known_to.is_empty() { (words.known_to_none) }
                             @else { ((words.known_to)(&known_to.join(", "))) }
-                            @if let Some(remedy) = remedy(view, path, field) { (words.stop) " " (coded(&remedy)) }
+                            @if let Some(remedy) = rotation_hint(view, path, field) { (words.stop) " " (with_inline_code(&remedy)) }
                         }
                     }
                 }
@@ -173,8 +173,8 @@ async fn exposed(view: &View) -> Markup {
 }
 
 /// Returns the command that rotates a generated key.
-fn remedy(view: &View, path: &str, field: &str) -> Option<String> {
-    let words = &view.words().certs;
+fn rotation_hint(view: &View, path: &str, field: &str) -> Option<String> {
+    let words = &view.messages().certs;
     match path.strip_prefix(ACCOUNTS) {
         Some(name) => (field == "key").then(|| (words.exposed_account)(name)),
         None => (path == AUTHORITY).then(|| words.exposed_ca.to_owned()),
@@ -182,8 +182,8 @@ fn remedy(view: &View, path: &str, field: &str) -> Option<String> {
 }
 
 /// Returns the URL of the page on which a secret can be replaced.
-fn place_of(path: &str) -> String {
-    match path.starts_with(OF_USERS) {
+fn rotation_url(path: &str) -> String {
+    match path.starts_with(USER_PATH_PREFIX) {
         true => "/permissions".to_owned(),
         false if path == AUTHORITY => "/ca".to_owned(),
         false => page_of(path),
@@ -191,9 +191,10 @@ fn place_of(path: &str) -> String {
 }
 
 /// Returns whether a document matches a filter, by its path and the start of its fields.
-pub(super) fn fits(filter: &Filter<'_>, document: &Document) -> bool {
-    let text = || format!("{} {}", document.path, in_line(&document.fields, SEARCHED_CHARS_MAX));
-    filter.fits(text, |_| String::new())
+pub(super) fn matches_filter(filter: &Filter<'_>, document: &Document) -> bool {
+    let text =
+        || format!("{} {}", document.path, format_inline(&document.fields, SEARCHED_CHARS_MAX));
+    filter.matches(text, |_| String::new())
 }
 
 /// Returns the part of a path before the first `/`.
@@ -201,17 +202,22 @@ fn section(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }
 
-fn sub(view: &View, wanted: &Wanted, sections: &BTreeMap<String, usize>, all: usize) -> Markup {
-    let words = &view.words().settings;
+fn section_nav(
+    view: &View,
+    query: &SettingsListQuery,
+    sections: &BTreeMap<String, usize>,
+    all: usize,
+) -> Markup {
+    let words = &view.messages().settings;
     let current = |is: bool| is.then_some("page");
     html! {
-        nav.sub aria-label=(view.words().shell.settings) {
-            a href=(Tab::Settings.path()) aria-current=[current(wanted.section.is_empty())] {
+        nav.sub aria-label=(view.messages().shell.settings) {
+            a href=(Tab::Settings.path()) aria-current=[current(query.section.is_empty())] {
                 (words.everything) " " small { (all) }
             }
             @for (section, count) in sections.iter().take(24) {
                 a href={ (Tab::Settings.path()) "?section=" (url_encoded(section, false)) }
-                    aria-current=[current(*section == wanted.section)]
+                    aria-current=[current(*section == query.section)]
                 { (section) " " small { (count) } }
             }
         }
@@ -219,7 +225,7 @@ fn sub(view: &View, wanted: &Wanted, sections: &BTreeMap<String, usize>, all: us
 }
 
 fn table(view: &View, documents: &[Document], contested: &BTreeSet<String>) -> Markup {
-    let words = &view.words().settings;
+    let words = &view.messages().settings;
     html! {
         table.cards.rows {
             thead { tr { th { (words.document) } th { (words.fields) } th { (words.changed) } } }
@@ -233,7 +239,7 @@ fn table(view: &View, documents: &[Document], contested: &BTreeSet<String>) -> M
                             @if contested.contains(&document.path) { " " span.s.conflict { (words.in_conflict) } }
                         }
                         td.break data-th=(words.fields) {
-                            code data-mark { (in_line(&document.fields, FIELDS_CHARS_MAX)) }
+                            code data-mark { (format_inline(&document.fields, FIELDS_CHARS_MAX)) }
                         }
                         td.soft data-th=(words.changed) {
                             @if let Some(latest) = latest { ((words.by_on)(&latest.actor, &latest.writer)) }
@@ -245,15 +251,15 @@ fn table(view: &View, documents: &[Document], contested: &BTreeSet<String>) -> M
     }
 }
 
-fn opening(view: &View) -> Markup {
-    let words = &view.words().settings;
+fn new_document_form(view: &View) -> Markup {
+    let words = &view.messages().settings;
     let path = html! {
         input.mono #path name="path" required autocomplete="off" spellcheck="false" placeholder="storage/nas1";
     };
     html! {
         form.panel action=(Tab::Settings.path()) {
             header { h2 { (words.new) } }
-            @match view.may_not(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+            @match view.denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
                 Some(why) => { div.body { (why) } }
                 None => {
                     div.body {
@@ -264,7 +270,7 @@ fn opening(view: &View) -> Markup {
                                 @let single = section.id.is_none();
                                 li {
                                     code { (section.name) @if !single { "/" } } " "
-                                    (said(section.help, view.language))
+                                    (localized_help(section.help, view.language))
                                 }
                             }
                         }

@@ -6,13 +6,13 @@ use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_model::access::TicketError;
-use peerage_server::http::{cookie, no_cookie};
-use peerage_services::access::{NotSignedIn, Stranger};
+use peerage_server::http::{expired_session_cookie, session_cookie};
+use peerage_services::access::{SignInError, UnauthenticatedReason};
 use serde::Deserialize;
 
-use super::crest::crest;
-use super::other_eyes;
-use super::page::{Width, field, sentence};
+use super::identicon::identicon;
+use super::impersonate;
+use super::page::{Width, field, to_sentence};
 use super::view::View;
 
 /// Maximum length of the redirect target, in bytes.
@@ -21,11 +21,11 @@ const TO_BYTES_MAX: usize = 1024;
 /// The page to redirect to after signing in.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Way {
+pub(super) struct SignInRedirect {
     to: Option<String>,
 }
 
-impl Way {
+impl SignInRedirect {
     pub(super) fn to(to: Option<String>) -> Self {
         Self { to }
     }
@@ -46,7 +46,7 @@ impl Way {
 #[derive(Deserialize)]
 #[serde(default)]
 #[derive(Default)]
-pub(super) struct Sent {
+pub(super) struct SignInForm {
     link: Option<String>,
     name: Option<String>,
     password: Option<String>,
@@ -54,19 +54,21 @@ pub(super) struct Sent {
     to: Option<String>,
 }
 
-pub(super) async fn show(view: View, Query(way): Query<Way>) -> Response {
+pub(super) async fn show(view: View, Query(redirect): Query<SignInRedirect>) -> Response {
     match &view.asking.who {
-        Ok(_) if way.to.is_some() => Redirect::to(way.path()).into_response(),
+        Ok(_) if redirect.to.is_some() => Redirect::to(redirect.path()).into_response(),
         // A signed-in user may open a sign-in link to switch to another user.
-        Ok(_) | Err(Stranger::Silent) => form(&view, &way, "", None),
-        Err(Stranger::Refused(why)) => form(&view, &way, "", Some(why)),
+        Ok(_) | Err(UnauthenticatedReason::Silent) => form(&view, &redirect, "", None),
+        Err(UnauthenticatedReason::Refused(why)) => form(&view, &redirect, "", Some(why)),
     }
 }
 
-pub(super) async fn sign_in(view: View, Form(sent): Form<Sent>) -> Response {
-    let way = Way { to: sent.to };
+pub(super) async fn sign_in(view: View, Form(sent): Form<SignInForm>) -> Response {
+    let redirect = SignInRedirect { to: sent.to };
     // A process on the Unix socket is already authenticated, and has no browser to store a ticket.
-    let Some(from) = &view.asking.from else { return Redirect::to(way.path()).into_response() };
+    let Some(from) = &view.asking.from else {
+        return Redirect::to(redirect.path()).into_response();
+    };
     let given = |text: Option<String>| text.filter(|text| !text.is_empty());
     let typed = sent.name.clone().unwrap_or_default();
     let signed_in = match (given(sent.link), given(sent.name), given(sent.password)) {
@@ -79,23 +81,23 @@ pub(super) async fn sign_in(view: View, Form(sent): Form<Sent>) -> Response {
             let code = given(sent.code);
             view.agent.sign_in().by_password(&name, password, code.as_deref(), from).await
         }
-        _ => return form(&view, &way, &typed, None),
+        _ => return form(&view, &redirect, &typed, None),
     };
     match signed_in {
         Ok(signed_in) => {
             // 303 makes the browser follow with GET, so the form is not submitted twice.
-            let mut response = Redirect::to(way.path()).into_response();
-            response.headers_mut().append(SET_COOKIE, cookie(&signed_in));
+            let mut response = Redirect::to(redirect.path()).into_response();
+            response.headers_mut().append(SET_COOKIE, session_cookie(&signed_in));
             response
                 .headers_mut()
-                .extend(other_eyes::cookie("").map(|cookie| (SET_COOKIE, cookie)));
+                .extend(impersonate::cookie("").map(|cookie| (SET_COOKIE, cookie)));
             response
         }
         Err(why) => {
-            let mut response = form(&view, &way, &typed, Some(&why));
+            let mut response = form(&view, &redirect, &typed, Some(&why));
             *response.status_mut() = match why {
-                NotSignedIn::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
-                NotSignedIn::Crowded(_) => StatusCode::SERVICE_UNAVAILABLE,
+                SignInError::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
+                SignInError::Crowded(_) => StatusCode::SERVICE_UNAVAILABLE,
                 _ => StatusCode::UNAUTHORIZED,
             };
             response
@@ -104,20 +106,25 @@ pub(super) async fn sign_in(view: View, Form(sent): Form<Sent>) -> Response {
 }
 
 pub(super) async fn sign_out(view: View) -> Response {
-    if let Some(caller) = view.really.as_ref().or(view.asking.who.as_ref().ok()) {
+    if let Some(caller) = view.impersonator.as_ref().or(view.asking.who.as_ref().ok()) {
         view.agent.sign_out(caller).await;
     }
     let mut response = Redirect::to("/sign-in").into_response();
-    response.headers_mut().append(SET_COOKIE, no_cookie());
-    response.headers_mut().extend(other_eyes::cookie("").map(|cookie| (SET_COOKIE, cookie)));
+    response.headers_mut().append(SET_COOKIE, expired_session_cookie());
+    response.headers_mut().extend(impersonate::cookie("").map(|cookie| (SET_COOKIE, cookie)));
     response
 }
 
-fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> Response {
-    let words = &view.words().sign_in;
+fn form(
+    view: &View,
+    redirect: &SignInRedirect,
+    typed: &str,
+    why_not: Option<&SignInError>,
+) -> Response {
+    let words = &view.messages().sign_in;
     let (node, datacenter) = view.agent.names();
     let is_alone = datacenter.is_none();
-    let to = || html! { input type="hidden" name="to" value=(way.path()); };
+    let to = || html! { input type="hidden" name="to" value=(redirect.path()); };
     let name = html! { input #name name="name" value=(typed) required autocomplete="username"; };
     let password = html! {
         input #password name="password" type="password" required autocomplete="current-password";
@@ -131,7 +138,7 @@ fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> R
     let content = html! {
         div.stack {
             header.head {
-                (crest(&view.agent.id(), true))
+                (identicon(&view.agent.id(), true))
                 div {
                     h1 { (words.title) }
                     p.soft { (datacenter.unwrap_or_default()) " " ((words.on)(&node)) }
@@ -139,13 +146,13 @@ fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> R
             }
             @match why_not {
                 // Not an error: the node has left or joined a cluster.
-                Some(NotSignedIn::Ticket(TicketError::Elsewhere)) => {
+                Some(SignInError::Ticket(TicketError::Elsewhere)) => {
                     div.notice { i.g.info aria-hidden="true" {} div { p { (words.elsewhere) } } }
                 }
                 Some(why) => {
                     div.notice.bad role="alert" {
                         i.g.fail aria-hidden="true" {}
-                        div lang="en" { p { (sentence(&why.to_string())) } }
+                        div lang="en" { p { (to_sentence(&why.to_string())) } }
                     }
                 }
                 None => {}
@@ -189,13 +196,13 @@ fn form(view: &View, way: &Way, typed: &str, why_not: Option<&NotSignedIn>) -> R
 
 #[cfg(test)]
 mod tests {
-    use super::{TO_BYTES_MAX, Way};
+    use super::{SignInRedirect, TO_BYTES_MAX};
 
     #[test]
-    fn no_page_of_another_host_is_gone_to() {
-        let way = |to: &str| Way { to: Some(to.into()) }.path().to_owned();
-        assert_eq!(way("/nodes/pve-1?x=%20"), "/nodes/pve-1?x=%20");
-        assert_eq!(way(&format!("/{}", "x".repeat(TO_BYTES_MAX))), "/");
+    fn redirect_target_stays_on_this_host() {
+        let redirect = |to: &str| SignInRedirect { to: Some(to.into()) }.path().to_owned();
+        assert_eq!(redirect("/nodes/pve-1?x=%20"), "/nodes/pve-1?x=%20");
+        assert_eq!(redirect(&format!("/{}", "x".repeat(TO_BYTES_MAX))), "/");
         for evil in [
             "//evil.example",
             "/\\evil.example",
@@ -203,7 +210,7 @@ mod tests {
             "https://evil.example",
             "/\n/e",
         ] {
-            assert_eq!(way(evil), "/", "{evil:?}");
+            assert_eq!(redirect(evil), "/", "{evil:?}");
         }
     }
 }

@@ -7,14 +7,17 @@ use peerage_api::ApiError;
 use peerage_api::node::{CreateDataCenter, GetStatus, Status};
 use serde::Deserialize;
 
-use super::crest::crest;
+use super::identicon::identicon;
 use super::identity;
-use super::page::{Width, amiss, answering, check, coded, field, notices, panel, short, wrong};
+use super::page::{
+    Width, checkbox, error_notice, field, notice_items, panel, short_id, validation_notice,
+    with_error_status, with_inline_code,
+};
 use super::view::View;
 
 /// The input of the forms on the start page.
 #[derive(Default)]
-pub(super) struct Typed<'t> {
+pub(super) struct StartPageInput<'t> {
     pub(super) name: &'t str,
     pub(super) private: bool,
     pub(super) token: &'t str,
@@ -23,31 +26,35 @@ pub(super) struct Typed<'t> {
 }
 
 /// Renders the start page, with the error of the previous attempt, if any.
-pub(super) async fn show(view: &View, typed: Typed<'_>, error: Option<&ApiError>) -> Response {
+pub(super) async fn show(
+    view: &View,
+    typed: StartPageInput<'_>,
+    error: Option<&ApiError>,
+) -> Response {
     if let (Some(error), (_, Some(_))) = (error, view.agent.names()) {
         // The node has joined a cluster in the meantime.
-        return view.failed(error);
+        return view.error_page(error);
     }
-    let status = match view.ask(GetStatus {}).await {
+    let status = match view.call(GetStatus {}).await {
         Ok(status) => status,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().start;
+    let words = &view.messages().start;
     let content = html! {
         header.head {
-            (crest(&status.node.id, true))
+            (identicon(&status.node.id, true))
             div { h1 { ((words.alone)(&status.node.name)) } p.lead { (words.lead) } }
         }
         div.stack {
             @match (typed.mistake, error) {
-                (Some(mistake), _) => (amiss(mistake)),
-                (None, Some(error)) => (wrong(error)),
+                (Some(mistake), _) => (validation_notice(mistake)),
+                (None, Some(error)) => (error_notice(error)),
                 (None, None) => {}
             }
             @if !status.notices.is_empty() {
                 section.panel {
-                    header { h2 { (view.words().summary.needs_you) } }
-                    ul.todo { (notices(&status.notices)) }
+                    header { h2 { (view.messages().summary.needs_you) } }
+                    ul.todo { (notice_items(&status.notices)) }
                     // The node's key was permanently removed, or belongs to another host.
                     @if matches!(&*status.node.state, "removed" | "refused") {
                         div.foot {
@@ -57,15 +64,15 @@ pub(super) async fn show(view: &View, typed: Typed<'_>, error: Option<&ApiError>
                     }
                 }
             }
-            div.two-ways { (creating(view, typed.name, typed.private)) (joining(view, typed.token)) }
+            div.two-ways { (create_form(view, typed.name, typed.private)) (join_form(view, typed.token)) }
             (panel(words.this_host, &this_host(view, &status)))
         }
     };
-    answering(error, view.page(words.title, Width::Wide, &content))
+    with_error_status(error, view.page(words.title, Width::Wide, &content))
 }
 
-fn creating(view: &View, typed: &str, private: bool) -> Markup {
-    let words = &view.words().start;
+fn create_form(view: &View, typed: &str, private: bool) -> Markup {
+    let words = &view.messages().start;
     let name = html! {
         input #name name="name" value=(typed) required maxlength="64" autocomplete="off";
     };
@@ -75,17 +82,17 @@ fn creating(view: &View, typed: &str, private: bool) -> Markup {
             div.body {
                 p.soft { (words.for_first) }
                 (field("name", words.name, words.name_help, &name))
-                (check("private", words.private, words.private_help, private))
+                (checkbox("private", words.private, words.private_help, private))
                 ul.dots.small { li { (words.no_quorum) } li { (words.no_role) } }
-                p.soft.small { (coded(words.from_backup)) }
+                p.soft.small { (with_inline_code(words.from_backup)) }
             }
             div.foot { button.btn.primary { (words.create_it) } }
         }
     }
 }
 
-fn joining(view: &View, typed: &str) -> Markup {
-    let words = &view.words().start;
+fn join_form(view: &View, typed: &str) -> Markup {
+    let words = &view.messages().start;
     let token = html! {
         textarea #token name="token" rows="4" required spellcheck="false" autocomplete="off" data-sends {
             (typed)
@@ -104,31 +111,36 @@ fn joining(view: &View, typed: &str) -> Markup {
 }
 
 fn this_host(view: &View, status: &Status) -> Markup {
-    let words = &view.words().start;
+    let words = &view.messages().start;
     html! {
         dl.kv {
             dt { (words.host_name) } dd { (status.node.name) }
             dt { (words.reached_at) }
             dd { @for address in &status.addresses { code { (address) } " " } }
             dt { (words.agent) }
-            dd { "peerage " (status.version) ", " code { (short(&status.node.id)) } }
+            dd { "peerage " (status.version) ", " code { (short_id(&status.node.id)) } }
         }
     }
 }
 
 #[derive(Deserialize)]
-pub(super) struct Founding {
+pub(super) struct CreateClusterForm {
     name: String,
     #[serde(default)]
     private: bool,
 }
 
-pub(super) async fn create(view: View, Form(founding): Form<Founding>) -> Response {
-    let Founding { name, private } = founding;
-    match view.ask(CreateDataCenter { name: name.clone(), private }).await {
+pub(super) async fn create(view: View, Form(form): Form<CreateClusterForm>) -> Response {
+    let CreateClusterForm { name, private } = form;
+    match view.call(CreateDataCenter { name: name.clone(), private }).await {
         Ok(_) => Redirect::to("/").into_response(),
         Err(error) => {
-            show(&view, Typed { name: &name, private, ..Typed::default() }, Some(&error)).await
+            show(
+                &view,
+                StartPageInput { name: &name, private, ..StartPageInput::default() },
+                Some(&error),
+            )
+            .await
         }
     }
 }

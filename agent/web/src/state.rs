@@ -11,8 +11,8 @@ use super::view::View;
 impl View {
     /// Returns the localized label of a member state. An unknown state from a newer version is
     /// returned verbatim.
-    pub(super) fn state_word<'s>(&self, state: &'s MemberState) -> &'s str {
-        let words = &self.words().state;
+    pub(super) fn state_label<'s>(&self, state: &'s MemberState) -> &'s str {
+        let words = &self.messages().state;
         match state {
             MemberState::Alive => words.alive,
             MemberState::Suspect => words.suspect,
@@ -24,8 +24,8 @@ impl View {
     }
 
     /// Returns the localized label of a guest state.
-    pub(super) fn guest_state_word(&self, state: State) -> &'static str {
-        let words = &self.words().guests;
+    pub(super) fn guest_state_label(&self, state: State) -> &'static str {
+        let words = &self.messages().guests;
         match state {
             State::Running => words.running,
             State::Starting => words.starting,
@@ -39,12 +39,12 @@ impl View {
 
     /// Renders a state with its icon.
     pub(super) fn state(&self, state: &MemberState) -> Markup {
-        html! { span.s.(class(state)) data-mark { (self.state_word(state)) } }
+        html! { span.s.(class(state)) data-mark { (self.state_label(state)) } }
     }
 
     /// Describes how a member is reached.
     pub(super) fn path_of(&self, member: &Member) -> String {
-        let words = &self.words().state;
+        let words = &self.messages().state;
         match member.path.strip_prefix("via ") {
             Some(other) => (words.via)(other),
             None if member.is_self => words.itself.to_owned(),
@@ -55,12 +55,13 @@ impl View {
     }
 
     /// Renders the status strip: one tick per member, in tree order.
-    pub(super) fn roll(&self) -> Markup {
-        let alive = self.current().filter(|member| member.state == MemberState::Alive).count();
-        let said = (self.words().state.roll)(alive, self.current().count());
+    pub(super) fn status_strip(&self) -> Markup {
+        let alive =
+            self.current_members().filter(|member| member.state == MemberState::Alive).count();
+        let output = (self.messages().state.roll)(alive, self.current_members().count());
         html! {
-            div.roll.big role="img" aria-label=(said) {
-                @for member in self.current() {
+            div.roll.big role="img" aria-label=(output) {
+                @for member in self.current_members() {
                     @if member.state == MemberState::Alive { i {} } @else { i.(class(&member.state)) {} }
                 }
             }
@@ -72,7 +73,7 @@ impl View {
 pub(super) fn class(state: &MemberState) -> &str {
     match state {
         MemberState::Other(_) => "stale",
-        known => known.word(),
+        known => known.as_str(),
     }
 }
 
@@ -81,7 +82,7 @@ pub(super) fn guest_class(state: State) -> &'static str {
     match state {
         State::Starting | State::Stopping => "turning",
         State::Unknown => "stale",
-        state => state.word(),
+        state => state.as_str(),
     }
 }
 

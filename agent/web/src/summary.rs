@@ -10,10 +10,10 @@ use peerage_api::node::Status;
 use peerage_api::text::url_encoded;
 use peerage_types::notice::NoticeKind;
 
-use super::certs::Inbox;
-use super::datacenter::{Tab, clock};
-use super::page::{coded, notices, panel, sentence, short};
-use super::start::Typed;
+use super::certs::CertAlerts;
+use super::datacenter::{Tab, time_of_day};
+use super::page::{notice_items, panel, short_id, to_sentence, with_inline_code};
+use super::start::StartPageInput;
 use super::state::{class, glyph};
 use super::view::View;
 
@@ -23,60 +23,61 @@ const EVENTS_MAX: usize = 8;
 /// Renders the front page: the start page on a standalone node, otherwise the summary.
 pub(super) async fn show(view: View) -> Response {
     if view.agent.names().1.is_none() {
-        return super::start::show(&view, Typed::default(), None).await;
+        return super::start::show(&view, StartPageInput::default(), None).await;
     }
     // A user who may not view this node still sees the members that they may view.
     if view.members().is_empty()
-        && let Err(error) = view.ask(ListMembers {}).await
+        && let Err(error) = view.call(ListMembers {}).await
     {
         // A user who may view no nodes is sent to the first tab available to them.
         return match view.tabs().next() {
             Some(tab) => Redirect::to(tab.path()).into_response(),
-            None => view.failed(&error),
+            None => view.error_page(&error),
         };
     }
     let status = view.status().await;
-    let certs = Inbox::of(&view, &view.listed(ListCerts {}).await).await;
-    let words = &view.words().summary;
+    let certs = CertAlerts::of(&view, &view.visible_items(ListCerts {}).await).await;
+    let words = &view.messages().summary;
     let facts = html! {
-        li { ((words.nodes)(view.current().count())) }
+        li { ((words.nodes)(view.current_members().count())) }
         @if let Some(known) = status.and_then(|status| status.datacenter.as_ref()) {
-            li { (words.id) " " code { (short(&known.id)) } }
+            li { (words.id) " " code { (short_id(&known.id)) } }
         }
     };
     let content = html! {
         div.grid.even {
-            (needs(&view, status, &certs))
-            (nodes(&view))
-            (settings(&view, status))
-            (guests(&view))
-            (events(&view))
+            (health_panel(&view, status, &certs))
+            (nodes_panel(&view))
+            (settings_panel(&view, status))
+            (guests_panel(&view))
+            (events_panel(&view))
         }
     };
-    view.tab(Tab::Summary, &facts, &content).await
+    view.tab_page(Tab::Summary, &facts, &content).await
 }
 
 /// Renders the Health panel: notices from all nodes, unresponsive members, certificate problems and
 /// conflicts.
-fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
-    let words = &view.words().summary;
+fn health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Markup {
+    let words = &view.messages().summary;
     // The inbox lists each certificate once, so drop the per-node notices about certificates.
-    let is_news = |kind: &str| certs.count == 0 || kind != NoticeKind::Certificates.word();
-    let mut told_here = status.map(|status| status.notices.clone()).unwrap_or_default();
-    told_here.retain(|notice| notice.kind.as_deref().is_none_or(is_news));
+    let is_unlisted = |kind: &str| certs.count == 0 || kind != NoticeKind::Certificates.as_str();
+    let mut local_notices = status.map(|status| status.notices.clone()).unwrap_or_default();
+    local_notices.retain(|notice| notice.kind.as_deref().is_none_or(is_unlisted));
     let conflicts = status.map_or(0, |status| status.settings.conflicts);
     let silent: Vec<_> = view
-        .current()
+        .current_members()
         .filter(|m| m.state != MemberState::Alive && m.maintenance.is_none())
         .collect();
     // A user who may not read this node's status still sees the notices that it gossips.
-    let told = view.current().filter(|member| !member.is_self || status.is_none());
-    let told = told.flat_map(|m| m.notices.iter().map(move |told| (m, told)));
-    let told: Vec<_> = told.filter(|(_, told)| is_news(&told.kind)).collect();
-    let unaccepted: Vec<_> = view.current().filter(|member| !member.accepted).collect();
-    let count = told_here.len() + silent.len() + told.len() + unaccepted.len() + certs.count;
+    let reported = view.current_members().filter(|member| !member.is_self || status.is_none());
+    let reported = reported.flat_map(|m| m.notices.iter().map(move |reported| (m, reported)));
+    let reported: Vec<_> = reported.filter(|(_, reported)| is_unlisted(&reported.kind)).collect();
+    let unaccepted: Vec<_> = view.current_members().filter(|member| !member.accepted).collect();
+    let count =
+        local_notices.len() + silent.len() + reported.len() + unaccepted.len() + certs.count;
     if count == 0 && conflicts == 0 {
-        if view.current().count() == 1 {
+        if view.current_members().count() == 1 {
             return panel(words.first_steps, &html! { p.soft { (words.first_steps_how) } });
         }
         return panel(words.needs_you, &html! { p.soft { (words.nothing) } });
@@ -90,28 +91,28 @@ fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
         section.panel {
             header { h2 { (words.needs_you) } span.n.bad { (count + usize::from(conflicts > 0)) } }
             ul.todo {
-                (notices(&told_here))
+                (notice_items(&local_notices))
                 @for member in silent {
                     li data-key=(member.id) {
                         (glyph(&member.state))
                         div {
                             p.say {
-                                ((words.is_down)(&member.name, view.state_word(&member.state)))
+                                ((words.is_down)(&member.name, view.state_label(&member.state)))
                                 @if let Some(seen_s) = member.seen_s {
-                                    (words.last_heard) (view.age(seen_s)) (view.words().shell.ago)
+                                    (words.last_heard) (view.age(seen_s)) (view.messages().shell.ago)
                                 }
                             }
                             @if let Some(message) = &member.message {
-                                p lang="en" { (coded(&sentence(message))) }
+                                p lang="en" { (with_inline_code(&to_sentence(message))) }
                             }
                         }
                         (look(&member.name))
                     }
                 }
-                @for (member, told) in told {
+                @for (member, reported) in reported {
                     li {
                         i.g.warn aria-hidden="true" {}
-                        div { p.say { (member.name) } p lang="en" { (coded(&sentence(&told.message))) } }
+                        div { p.say { (member.name) } p lang="en" { (with_inline_code(&to_sentence(&reported.message))) } }
                         (look(&member.name))
                     }
                 }
@@ -120,7 +121,7 @@ fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
                         i.g.warn aria-hidden="true" {}
                         div {
                             p.say { (member.name) }
-                            p lang="en" { (coded(member.unaccepted.as_deref().unwrap_or_default())) }
+                            p lang="en" { (with_inline_code(member.unaccepted.as_deref().unwrap_or_default())) }
                         }
                         (look(&member.name))
                     }
@@ -138,27 +139,27 @@ fn needs(view: &View, status: Option<&Status>, certs: &Inbox) -> Markup {
     }
 }
 
-fn nodes(view: &View) -> Markup {
-    let words = &view.words().summary;
-    let mut names = view.current().map(|member| &member.name);
+fn nodes_panel(view: &View) -> Markup {
+    let words = &view.messages().summary;
+    let mut names = view.current_members().map(|member| &member.name);
     let counts = [MemberState::Alive, MemberState::Suspect, MemberState::Down];
     html! {
         section.panel.w7 {
             header { h2 { (words.nodes_panel) } a href=(Tab::Reachability.path()) { (words.who_reaches) } }
             div.body {
                 div {
-                    (view.roll())
+                    (view.status_strip())
                     @if let (Some(first), Some(last)) = (names.next(), names.last()) {
                         p.ends { span { (first) } span { (last) } }
                     }
                 }
                 ul.count {
                     @for state in counts {
-                        @let count = view.current().filter(|member| member.state == state).count();
+                        @let count = view.current_members().filter(|member| member.state == state).count();
                         @if count > 0 {
                             li {
-                                a href={ (Tab::Nodes.path()) "?q=state:" (state.word()) } {
-                                    span.s.(class(&state)) { b { (count) } " " (view.state_word(&state)) }
+                                a href={ (Tab::Nodes.path()) "?q=state:" (state.as_str()) } {
+                                    span.s.(class(&state)) { b { (count) } " " (view.state_label(&state)) }
                                 }
                             }
                         }
@@ -170,15 +171,18 @@ fn nodes(view: &View) -> Markup {
 }
 
 /// Renders the guest counts from the node metadata of the online nodes.
-fn guests(view: &View) -> Markup {
-    let words = &view.words().guests;
-    let told =
-        || view.current().filter(|it| it.state == MemberState::Alive).filter_map(|it| it.guests);
-    let sum = |of: fn(Summary) -> u32| told().map(of).sum::<u32>() as usize;
+fn guests_panel(view: &View) -> Markup {
+    let words = &view.messages().guests;
+    let summaries = || {
+        view.current_members()
+            .filter(|it| it.state == MemberState::Alive)
+            .filter_map(|it| it.guests)
+    };
+    let sum = |of: fn(Summary) -> u32| summaries().map(of).sum::<u32>() as usize;
     let (vms, containers, crashed) =
         (sum(|it| it.vms), sum(|it| it.containers), sum(|it| it.crashed));
     html! {
-        @if told().next().is_some() && view.tabs().any(|tab| tab == Tab::Guests) {
+        @if summaries().next().is_some() && view.tabs().any(|tab| tab == Tab::Guests) {
             section.panel {
                 header { h2 { (words.guests) } a href=(Tab::Guests.path()) { ((words.count)(vms + containers)) } }
                 div.body {
@@ -195,8 +199,8 @@ fn guests(view: &View) -> Markup {
     }
 }
 
-fn settings(view: &View, status: Option<&Status>) -> Markup {
-    let words = &view.words().summary;
+fn settings_panel(view: &View, status: Option<&Status>) -> Markup {
+    let words = &view.messages().summary;
     html! {
         section.panel.w5 {
             header {
@@ -205,13 +209,13 @@ fn settings(view: &View, status: Option<&Status>) -> Markup {
                     a href=(Tab::Settings.path()) { ((words.documents)(status.settings.documents)) }
                 }
             }
-            div.body { (view.receipt()) }
+            div.body { (view.replication_status()) }
         }
     }
 }
 
-fn events(view: &View) -> Markup {
-    let words = &view.words().summary;
+fn events_panel(view: &View) -> Markup {
+    let words = &view.messages().summary;
     let caller = view.asking.who.as_ref().ok();
     let latest =
         caller.and_then(|caller| view.agent.latest_events(caller, EVENTS_MAX, |_| true).ok());
@@ -223,17 +227,17 @@ fn events(view: &View) -> Markup {
                 span.age { "UTC" }
                 a href=(Tab::Events.path()) { (words.all_events) }
             }
-            ul.ev lang="en" { @for event in &latest { (happened(event)) } }
+            ul.ev lang="en" { @for event in &latest { (event_row(event)) } }
         }
     }
 }
 
 /// Renders an event as one line.
-pub(super) fn happened(event: &Event) -> Markup {
+pub(super) fn event_row(event: &Event) -> Markup {
     html! {
         li data-key=(event.id) {
-            time datetime=(event.at) { (clock(&event.at)) }
-            i.g.(shape(event)) role="img" aria-label=(event.kind) {}
+            time datetime=(event.at) { (time_of_day(&event.at)) }
+            i.g.(event_icon(event)) role="img" aria-label=(event.kind) {}
             @match &event.node {
                 Some(node) => { a href={ "/nodes/" (node) } { (node) } }
                 None => { span {} }
@@ -241,8 +245,8 @@ pub(super) fn happened(event: &Event) -> Markup {
             p {
                 // Link to the history, which still exists if the document was removed.
                 @match event.data["path"].as_str() {
-                    Some(path) => a href={ "/history/" (url_encoded(path, true)) } { (coded(&event.message)) },
-                    None => (coded(&event.message)),
+                    Some(path) => a href={ "/history/" (url_encoded(path, true)) } { (with_inline_code(&event.message)) },
+                    None => (with_inline_code(&event.message)),
                 }
             }
         }
@@ -250,7 +254,7 @@ pub(super) fn happened(event: &Event) -> Markup {
 }
 
 /// Returns the icon class for an event, by its kind.
-fn shape(event: &Event) -> &'static str {
+fn event_icon(event: &Event) -> &'static str {
     match &*event.kind {
         "alive" => "alive",
         "suspect" => "suspect",

@@ -7,13 +7,13 @@ use peerage_api::guests::{Branch, Guest};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::target::Target;
 
-use super::crest::drawing;
+use super::identicon::sprite_icon;
 use super::state::{class, glyph, guest_class, page_of_guest};
 use super::view::View;
 
 /// Number of members above which runs of healthy members are collapsed and only the current node
 /// lists its guests.
-const FOLDED_FROM: usize = 24;
+const COLLAPSE_THRESHOLD: usize = 24;
 
 /// Minimum length of a run that is collapsed.
 const RUN_MIN: usize = 4;
@@ -24,7 +24,7 @@ const OPEN_MAX: usize = 100;
 const GUESTS_MAX: usize = 30;
 
 /// An entry of the tree.
-enum Part<'m> {
+enum SidebarEntry<'m> {
     /// One member.
     Leaf(&'m Member),
     /// A run of adjacent healthy members.
@@ -43,12 +43,13 @@ struct Tree<'t> {
 impl View {
     /// Renders the tree. `current` is the id of the member that the page is about.
     pub(super) fn tree(&self, current: Option<&str>) -> Markup {
-        let (words, count) = (&self.words().shell, self.current().count());
-        let branches = self.branches.get_or_init(|| self.glance(current, count));
-        let is_small = count <= FOLDED_FROM
+        let (words, count) = (&self.messages().shell, self.current_members().count());
+        let branches = self.branches.get_or_init(|| self.cached_branches(current, count));
+        let is_small = count <= COLLAPSE_THRESHOLD
             && branches.iter().map(|it| it.guests.len()).sum::<usize>() <= OPEN_MAX;
         let open = branches.iter().filter(|branch| is_small || current == Some(&branch.id));
-        let open = open.filter(|branch| self.current().any(|member| member.id == branch.id));
+        let open =
+            open.filter(|branch| self.current_members().any(|member| member.id == branch.id));
         let tree = Tree {
             view: self,
             current,
@@ -57,8 +58,8 @@ impl View {
         let shown = tree.open.values().flat_map(|guests| guests.iter().take(GUESTS_MAX));
         let inside: BTreeSet<&str> = shown.filter_map(|guest| guest.member.as_deref()).collect();
         let members: Vec<&Member> =
-            self.current().filter(|member| !inside.contains(&*member.name)).collect();
-        let well = |member: &Member| {
+            self.current_members().filter(|member| !inside.contains(&*member.name)).collect();
+        let is_healthy = |member: &Member| {
             member.state == MemberState::Alive
                 && member.maintenance.is_none()
                 && current != Some(&member.id)
@@ -70,15 +71,15 @@ impl View {
                 ul {
                     li {
                         a href="/" aria-current=[current.is_none().then_some("page")] {
-                            (drawing("mark", "mark"))
+                            (sprite_icon("mark", "mark"))
                             span { (self.datacenter()) }
                             small { (count) }
                         }
                         ul #branches {
-                            @for part in parts(&members, well) {
+                            @for part in group_entries(&members, is_healthy) {
                                 @match part {
-                                    Part::Leaf(member) => (tree.node(member)),
-                                    Part::Run(run) => {
+                                    SidebarEntry::Leaf(member) => (tree.node(member)),
+                                    SidebarEntry::Run(run) => {
                                         li.fold data-key={ "run-" (run[0].id) } {
                                             details {
                                                 summary {
@@ -100,13 +101,13 @@ impl View {
     }
 
     /// Returns the cached guests for the tree. Never waits for other nodes.
-    fn glance(&self, current: Option<&str>, members: usize) -> Vec<Branch> {
+    fn cached_branches(&self, current: Option<&str>, members: usize) -> Vec<Branch> {
         let target = match current {
-            _ if members <= FOLDED_FROM => Some(Target::default()),
+            _ if members <= COLLAPSE_THRESHOLD => Some(Target::default()),
             current => current.and_then(|id| Target::of_guests(&format!("node:{id}")).ok()),
         };
         let asked = self.asking.who.as_ref().ok().zip(target);
-        asked.map(|(caller, target)| self.agent.tree_now(caller, &target)).unwrap_or_default()
+        asked.map(|(caller, target)| self.agent.cached_tree(caller, &target)).unwrap_or_default()
     }
 }
 
@@ -117,23 +118,23 @@ impl Tree<'_> {
         html! {
             li data-key=(member.id) {
                 a href={ "/nodes/" (member.id) } aria-current=[is_here.then_some("page")] {
-                    i.g.(class(&member.state)) role="img" aria-label=(view.state_word(&member.state)) {}
+                    i.g.(class(&member.state)) role="img" aria-label=(view.state_label(&member.state)) {}
                     span { (member.name) }
                     @if member.maintenance.is_some() {
-                        small { (view.words().guests.maintenance) }
+                        small { (view.messages().guests.maintenance) }
                     } @else if member.state != MemberState::Alive {
                         small.(if member.state == MemberState::Down { "bad-t" } else { "warn-t" }) {
-                            (view.state_word(&member.state))
+                            (view.state_label(&member.state))
                         }
                     } @else if let Some(summary) = member.guests.filter(|_| guests.is_empty()) {
-                        small title=(view.words().guests.guests) { (summary.vms + summary.containers) }
+                        small title=(view.messages().guests.guests) { (summary.vms + summary.containers) }
                     }
                 }
                 @if !guests.is_empty() {
                     ul.guests {
                         @for guest in guests.iter().take(GUESTS_MAX) { (self.guest(guest)) }
                         @if guests.len() > GUESTS_MAX {
-                            li { a.soft href={ "/guests?q=node:" (member.name) } { ((view.words().guests.more)(guests.len() - GUESTS_MAX)) } }
+                            li { a.soft href={ "/guests?q=node:" (member.name) } { ((view.messages().guests.more)(guests.len() - GUESTS_MAX)) } }
                         }
                     }
                 }
@@ -146,11 +147,11 @@ impl Tree<'_> {
         html! {
             li data-key=(page) {
                 a href=(page) aria-current=[(view.here == page).then_some("page")] {
-                    i.g.(if guest.age_s.is_some() { "stale" } else { guest_class(guest.state) }) role="img" aria-label=(view.guest_state_word(guest.state)) {}
+                    i.g.(if guest.age_s.is_some() { "stale" } else { guest_class(guest.state) }) role="img" aria-label=(view.guest_state_label(guest.state)) {}
                     span { (guest.name) }
-                    small { @match guest.age_s { Some(age_s) => { (view.age(age_s)) (view.words().shell.ago) } None => (guest.engine) } }
+                    small { @match guest.age_s { Some(age_s) => { (view.age(age_s)) (view.messages().shell.ago) } None => (guest.engine) } }
                 }
-                @if let Some(inside) = view.current().find(|member| Some(&member.name) == guest.member.as_ref()) {
+                @if let Some(inside) = view.current_members().find(|member| Some(&member.name) == guest.member.as_ref()) {
                     ul.inside { (self.node(inside)) }
                 }
             }
@@ -159,16 +160,19 @@ impl Tree<'_> {
 }
 
 /// Splits the members into tree entries. In a large cluster, runs of healthy members are collapsed.
-fn parts<'m>(members: &'m [&'m Member], well: impl Fn(&Member) -> bool) -> Vec<Part<'m>> {
-    if members.len() <= FOLDED_FROM {
-        return members.iter().map(|member| Part::Leaf(member)).collect();
+fn group_entries<'m>(
+    members: &'m [&'m Member],
+    is_healthy: impl Fn(&Member) -> bool,
+) -> Vec<SidebarEntry<'m>> {
+    if members.len() <= COLLAPSE_THRESHOLD {
+        return members.iter().map(|member| SidebarEntry::Leaf(member)).collect();
     }
-    let runs = members.chunk_by(|a, b| well(a) && well(b));
+    let runs = members.chunk_by(|a, b| is_healthy(a) && is_healthy(b));
     let mut parts = Vec::new();
     for run in runs {
         match run.len() {
-            RUN_MIN.. => parts.push(Part::Run(run)),
-            _ => parts.extend(run.iter().map(|member| Part::Leaf(member))),
+            RUN_MIN.. => parts.push(SidebarEntry::Run(run)),
+            _ => parts.extend(run.iter().map(|member| SidebarEntry::Leaf(member))),
         }
     }
     parts

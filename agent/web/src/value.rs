@@ -10,11 +10,11 @@ pub(super) const HIDDEN: &str = "••••••";
 
 /// Formats a value so that it parses back unchanged: a string without quotes if that is
 /// unambiguous, otherwise JSON.
-pub(super) fn text_of(value: &Value) -> String {
+pub(super) fn format_value(value: &Value) -> String {
     let reads_back = |text: &str| {
         // A browser sends every line break as CR LF.
         let is_plain = !text.is_empty() && !text.contains('\r');
-        is_plain && values::typed(text).is_ok_and(|read| read.as_str() == Some(text))
+        is_plain && values::parse_cli_value(text).is_ok_and(|read| read.as_str() == Some(text))
     };
     match value {
         secret if is_sealed(secret) => HIDDEN.to_owned(),
@@ -24,22 +24,22 @@ pub(super) fn text_of(value: &Value) -> String {
 }
 
 /// Formats the fields on one line, truncated to about `max_chars` characters.
-pub(super) fn in_line(fields: &Fields, most: usize) -> String {
+pub(super) fn format_inline(fields: &Fields, max_chars: usize) -> String {
     let mut line = String::new();
     for (field, value) in fields {
-        if line.len() >= most {
+        if line.len() >= max_chars {
             line.push_str(" …");
             break;
         }
         let space = if line.is_empty() { "" } else { " " };
-        line += &format!("{space}{field}={}", cut(&text_of(value), most));
+        line += &format!("{space}{field}={}", truncate(&format_value(value), max_chars));
     }
     line
 }
 
 /// Truncates a string to `max_chars` characters, and appends an ellipsis if it was longer.
-pub(super) fn cut(text: &str, most: usize) -> String {
-    match text.char_indices().nth(most) {
+pub(super) fn truncate(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_in_a_form_reads_back() {
+    fn formatted_values_round_trip() {
         for value in [
             json!("text"),
             json!("two\nlines"),
@@ -64,7 +64,7 @@ mod tests {
             json!("[1"),
             json!({"a": [1, "b"]}),
         ] {
-            assert_eq!(values::typed(&text_of(&value)).unwrap(), value);
+            assert_eq!(values::parse_cli_value(&format_value(&value)).unwrap(), value);
         }
     }
 }

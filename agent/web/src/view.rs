@@ -12,13 +12,13 @@ use peerage_api::members::Member;
 use peerage_api::node::{GetStatus, Status};
 use peerage_api::{Item, Listed, Operation};
 use peerage_model::access::{Caller, Right, decide};
-use peerage_server::api::{Agent, Answer, Form, List, Reply, Serve, Sight};
-use peerage_server::http::{cookie_value, signed_in};
-use peerage_services::access::Asking;
+use peerage_server::api::{Agent, ApiResult, List, Reply, ReplyShape, Serve, VisibilityFilter};
+use peerage_server::http::{cookie_value, require_caller};
+use peerage_services::access::RequestContext;
 use tokio::sync::OnceCell;
 
-use super::other_eyes;
-use super::words::{Language, Words};
+use super::i18n::{Language, MessageCatalog};
+use super::impersonate;
 
 /// The cookies that store the user's preferences.
 pub(super) const LANGUAGE: &str = "language";
@@ -33,33 +33,33 @@ pub(super) enum Theme {
 
 impl Theme {
     /// Returns the name used in the cookie and in the stylesheet.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Light => "light",
             Self::Dark => "dark",
         }
     }
 
-    pub(super) fn of_word(word: &str) -> Option<Self> {
-        [Self::Light, Self::Dark].into_iter().find(|theme| theme.word() == word)
+    pub(super) fn parse(word: &str) -> Option<Self> {
+        [Self::Light, Self::Dark].into_iter().find(|theme| theme.as_str() == word)
     }
 }
 
 /// The context of a page request: the caller and their display preferences.
 pub(super) struct View {
     pub(super) agent: Agent,
-    pub(super) asking: Asking,
+    pub(super) asking: RequestContext,
     /// The signed-in user, while they impersonate another one.
-    pub(super) really: Option<Arc<Caller>>,
+    pub(super) impersonator: Option<Arc<Caller>>,
     pub(super) language: Language,
     /// `None` follows the system setting.
     pub(super) theme: Option<Theme>,
     /// The path and the query of the page.
     pub(super) here: String,
     /// Whether the page is the response to a form submission.
-    pub(super) is_answer: bool,
+    pub(super) is_form_response: bool,
     /// The revision of the displayed state, read before rendering.
-    pub(super) edition: String,
+    pub(super) revision: String,
     /// The guests for the sidebar tree. A page that has already loaded all guests stores them here.
     pub(super) branches: OnceLock<Vec<Branch>>,
     members: OnceLock<Vec<Member>>,
@@ -73,16 +73,17 @@ impl FromRequestParts<Agent> for View {
         let Extension(asking) = Extension::from_request_parts(parts, agent).await?;
         let chosen = cookie_value(&parts.headers, LANGUAGE).and_then(Language::of_tag);
         let accepted = parts.headers.get(ACCEPT_LANGUAGE).and_then(|value| value.to_str().ok());
-        let (asking, really) = other_eyes::seen(asking, agent, &parts.headers);
+        let (asking, really) = impersonate::effective_caller(asking, agent, &parts.headers);
         Ok(Self {
-            edition: agent.edition(),
+            revision: agent.revision(),
             agent: agent.clone(),
             asking,
-            really,
-            language: chosen.unwrap_or_else(|| Language::accepted(accepted.unwrap_or_default())),
-            theme: cookie_value(&parts.headers, THEME).and_then(Theme::of_word),
+            impersonator: really,
+            language: chosen
+                .unwrap_or_else(|| Language::from_accept_language(accepted.unwrap_or_default())),
+            theme: cookie_value(&parts.headers, THEME).and_then(Theme::parse),
             here: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
-            is_answer: parts.method != Method::GET,
+            is_form_response: parts.method != Method::GET,
             branches: OnceLock::new(),
             members: OnceLock::new(),
             status: OnceCell::new(),
@@ -92,60 +93,66 @@ impl FromRequestParts<Agent> for View {
 
 impl View {
     /// Returns the message catalog for the user's language.
-    pub(super) fn words(&self) -> &'static Words {
-        self.language.words()
+    pub(super) fn messages(&self) -> &'static MessageCatalog {
+        self.language.messages()
     }
 
     /// Calls an API operation with the permissions of the page's user.
-    pub(super) async fn ask<O>(&self, operation: O) -> Answer<Reply<O>>
+    pub(super) async fn call<O>(&self, operation: O) -> ApiResult<Reply<O>>
     where
-        O: Operation<Answer: Form>,
+        O: Operation<Answer: ReplyShape>,
         Agent: Serve<O>,
     {
-        self.agent.admitted(&*self.caller_for(O::METHOD.only_looks())?, operation).await
+        self.agent.serve_authorized(&*self.caller_for(O::METHOD.is_read_only())?, operation).await
     }
 
-    /// Like [`ask`](Self::ask), but the future does not borrow the view and may complete after the
+    /// Like [`call`](Self::call), but the future does not borrow the view and may complete after the
     /// page was sent.
-    pub(super) fn asked<O>(&self, operation: O) -> impl Future<Output = Answer<Reply<O>>> + use<O>
+    pub(super) fn call_detached<O>(
+        &self,
+        operation: O,
+    ) -> impl Future<Output = ApiResult<Reply<O>>> + use<O>
     where
-        O: Operation<Answer: Form>,
+        O: Operation<Answer: ReplyShape>,
         Agent: Serve<O>,
     {
-        let (agent, caller) = (self.agent.clone(), self.caller_for(O::METHOD.only_looks()));
-        async move { agent.admitted(&*caller?, operation).await }
+        let (agent, caller) = (self.agent.clone(), self.caller_for(O::METHOD.is_read_only()));
+        async move { agent.serve_authorized(&*caller?, operation).await }
     }
 
-    fn caller_for(&self, only_looks: bool) -> Answer<Arc<Caller>> {
-        if self.is_answer && self.really.is_some() && !only_looks {
-            return Err(other_eyes::only_looks());
+    fn caller_for(&self, read_only: bool) -> ApiResult<Arc<Caller>> {
+        if self.is_form_response && self.impersonator.is_some() && !read_only {
+            return Err(impersonate::read_only_error());
         }
-        signed_in(&self.asking)
+        require_caller(&self.asking)
     }
 
     /// Returns the filter that selects the items of a list or stream that the user may see.
-    pub(super) fn sight(&self) -> Answer<Sight> {
-        Ok(Sight::new(self.agent.sign_in().rights().policy(), signed_in(&self.asking)?))
+    pub(super) fn visibility(&self) -> ApiResult<VisibilityFilter> {
+        Ok(VisibilityFilter::new(
+            self.agent.sign_in().rights().policy(),
+            require_caller(&self.asking)?,
+        ))
     }
 
     /// Returns the items of a list that the user may see, or none if the request is denied.
-    pub(super) async fn listed<O, T>(&self, operation: O) -> Vec<T>
+    pub(super) async fn visible_items<O, T>(&self, operation: O) -> Vec<T>
     where
         T: Item + Send + 'static,
         O: Operation<Answer = Listed<T>>,
         Agent: Serve<O>,
     {
-        let listed: Answer<List<T>> = self.ask(operation).await;
-        let Ok((list, sight)) = listed.and_then(|list| Ok((list, self.sight()?))) else {
+        let listed: ApiResult<List<T>> = self.call(operation).await;
+        let Ok((list, filter)) = listed.and_then(|list| Ok((list, self.visibility()?))) else {
             return Vec::new();
         };
         let mut items = list.all();
-        items.retain(|item| sight.shows(item));
+        items.retain(|item| filter.is_visible(item));
         items
     }
 
     /// Returns why the user is denied `right`, or `None` if it is allowed.
-    pub(super) fn why_not(&self, right: Right<'_>) -> Option<String> {
+    pub(super) fn denial_reason(&self, right: Right<'_>) -> Option<String> {
         let policy = self.agent.sign_in().rights().policy();
         let caller = self.asking.who.as_ref().ok()?;
         let decision = decide(&policy, caller, right);
@@ -162,12 +169,12 @@ impl View {
 
     /// Returns the status of this node, or `None` if the user may not see it.
     pub(super) async fn status(&self) -> Option<&Status> {
-        let ask = async || self.ask(GetStatus {}).await.ok();
+        let ask = async || self.call(GetStatus {}).await.ok();
         self.status.get_or_init(ask).await.as_ref()
     }
 
     /// Returns the members that have neither left nor been removed.
-    pub(super) fn current(&self) -> impl Iterator<Item = &Member> + Clone {
+    pub(super) fn current_members(&self) -> impl Iterator<Item = &Member> + Clone {
         self.members().iter().filter(|member| !member.state.is_gone())
     }
 

@@ -6,8 +6,8 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::settings::{Document, Fields, waiting};
-use super::{Method, Operation, Span, Wait, WaitOutcome, Whole, flag};
+use super::settings::{Document, Fields, write_timeout};
+use super::{JsonResponse, Method, Operation, Span, Wait, WaitOutcome, flag};
 
 /// Maximum size of one request's JSON, in bytes.
 pub const APPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -33,7 +33,7 @@ pub struct ApplyDocuments {
 }
 
 impl Operation for ApplyDocuments {
-    type Answer = Whole<Applied>;
+    type Answer = JsonResponse<Applied>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "apply";
     const VERB: Verb = Verb::modify(Area::Settings);
@@ -52,7 +52,7 @@ impl Operation for ApplyDocuments {
     }
 
     fn patience(&self) -> Duration {
-        waiting(self.wait, self.timeout)
+        write_timeout(self.wait, self.timeout)
     }
 }
 

@@ -6,8 +6,8 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::settings::{Fields, WriteOutcome, waiting};
-use super::{Item, Listed, Method, Operation, Span, Wait, Whole};
+use super::settings::{Fields, WriteOutcome, write_timeout};
+use super::{Item, JsonResponse, Listed, Method, Operation, Span, Wait};
 
 /// Lists the documents whose secrets are withheld until their destination is approved.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -64,7 +64,7 @@ pub struct ApproveDestination {
 }
 
 impl Operation for ApproveDestination {
-    type Answer = Whole<WriteOutcome>;
+    type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "approvals/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
@@ -77,6 +77,6 @@ impl Operation for ApproveDestination {
     }
 
     fn patience(&self) -> Duration {
-        waiting(self.wait, self.timeout)
+        write_timeout(self.wait, self.timeout)
     }
 }

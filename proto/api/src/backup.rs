@@ -10,13 +10,13 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Method, Named, Operation, Raw, Whole, flag};
+use super::{JsonResponse, Method, Named, Operation, Raw, flag};
 
 /// Maximum number of backup bytes per request, before Base64 encoding adds a third.
 pub const PART_BYTES_MAX: usize = 1024 * 1024;
 
 /// Timeout for writing a backup, or a whole restored cluster, to disk.
-const COPYING_MAX: Duration = Duration::from_secs(300);
+const COPY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Creates a backup of the cluster as this node knows it: the settings with their history, the
 /// members and the permissions. The response body is the backup file.
@@ -41,7 +41,7 @@ impl Operation for MakeBackup {
     }
 
     fn patience(&self) -> Duration {
-        COPYING_MAX
+        COPY_TIMEOUT
     }
 }
 
@@ -57,7 +57,7 @@ pub struct SendBackup {
 }
 
 impl Operation for SendBackup {
-    type Answer = Whole<BackupSent>;
+    type Answer = JsonResponse<BackupSent>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "restore/parts";
     const VERB: Verb = Verb::modify(Area::DataCenter);
@@ -91,7 +91,7 @@ pub struct Restore {
 }
 
 impl Operation for Restore {
-    type Answer = Whole<Restored>;
+    type Answer = JsonResponse<Restored>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "restore";
     const VERB: Verb = Verb::modify(Area::DataCenter);
@@ -101,7 +101,7 @@ impl Operation for Restore {
     }
 
     fn patience(&self) -> Duration {
-        COPYING_MAX
+        COPY_TIMEOUT
     }
 }
 
@@ -162,7 +162,8 @@ pub struct BackupContents {
 
 /// The result of restoring a node's identity from its backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BroughtBack {
+#[schemars(rename = "BroughtBack")]
+pub struct RestoredIdentity {
     /// A summary of the backup.
     pub backup: BackupContents,
     /// The host's previous node id; `None` if it had none.

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use super::events::Gap;
 use super::{
-    ApiError, ErrorCode, IF_MATCH, Kind, Method, Operation, Outline, Place, ROOT, Shape, operations,
+    ApiError, ErrorCode, IF_MATCH, Kind, Method, Operation, Outline, ParamLocation, ROOT, Shape,
+    operations,
 };
 
 /// The location of shared response schemas in an OpenAPI document.
@@ -59,7 +60,7 @@ pub struct Field {
     /// The field's name.
     pub name: String,
     /// The field's location in the request.
-    pub place: Place,
+    pub place: ParamLocation,
     /// Whether the field is required.
     pub is_required: bool,
     /// The field's description.
@@ -87,7 +88,7 @@ impl Descriptions {
         schemas.subschema_for::<ApiError>();
         schemas.subschema_for::<Gap>();
         let mut schemas = schemas.take_definitions(true);
-        schemas.values_mut().for_each(in_plain_words);
+        schemas.values_mut().for_each(clean_descriptions);
         Self { operations: described, schemas }
     }
 }
@@ -100,7 +101,7 @@ impl Default for Descriptions {
 
 impl Description {
     fn of<O: Operation>(schemas: &mut SchemaGenerator) -> Self {
-        let request = taken::<O>();
+        let request = request_schema::<O>();
         let text = text_of(&request);
         Self {
             name: O::schema_name().into_owned(),
@@ -109,7 +110,7 @@ impl Description {
             verb: O::VERB,
             summary: first_sentence(&text).to_owned(),
             text,
-            fields: fields(&request, |name| Outline::of::<O>().place(name)),
+            fields: request_fields(&request, |name| Outline::of::<O>().location(name)),
             kind: O::Answer::KIND,
             output: schemas.subschema_for::<<O::Answer as Shape>::Output>().to_value(),
             may_be_on_its_way: O::IS_ON_ITS_WAY.is_some(),
@@ -123,7 +124,7 @@ impl Description {
         let may = |code: &ErrorCode| match code {
             ErrorCode::Changed => is_conditional,
             ErrorCode::TooLarge => self.method.has_body(),
-            ErrorCode::Full | ErrorCode::NeedsForce => !self.method.only_looks(),
+            ErrorCode::Full | ErrorCode::NeedsForce => !self.method.is_read_only(),
             // Only returned for requests with a method other than this operation's.
             ErrorCode::MethodNotAllowed => false,
             _ => true,
@@ -133,18 +134,18 @@ impl Description {
 }
 
 /// Returns the schema of an operation's request, with all subschemas inlined.
-fn taken<O: Operation>() -> Value {
+fn request_schema<O: Operation>() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.inline_subschemas = true;
         settings.meta_schema = None;
     });
     let mut schema = O::json_schema(&mut settings.for_deserialize().into_generator()).to_value();
-    in_plain_words(&mut schema);
+    clean_descriptions(&mut schema);
     schema
 }
 
 /// Extracts the fields from a request schema, sorted by location.
-fn fields(request: &Value, place: fn(&str) -> Place) -> Vec<Field> {
+fn request_fields(request: &Value, place: fn(&str) -> ParamLocation) -> Vec<Field> {
     let required = request["required"].as_array().map(Vec::as_slice).unwrap_or_default();
     let properties = request["properties"].as_object().into_iter().flatten();
     let mut fields: Vec<Field> = properties
@@ -152,15 +153,16 @@ fn fields(request: &Value, place: fn(&str) -> Place) -> Vec<Field> {
             let (place, text, mut schema) = (place(name), text_of(schema), schema.clone());
             if let Some(schema) = schema.as_object_mut() {
                 schema.remove("description");
-                if place != Place::Body {
-                    given(schema);
+                if place != ParamLocation::Body {
+                    strip_null(schema);
                 }
-                if place == Place::Path {
+                if place == ParamLocation::Path {
                     schema.remove("default");
                     schema.insert("minLength".into(), 1.into());
                 }
             }
-            let is_required = place == Place::Path || required.iter().any(|field| field == name);
+            let is_required =
+                place == ParamLocation::Path || required.iter().any(|field| field == name);
             Field { name: name.clone(), place, is_required, text, schema }
         })
         .collect();
@@ -170,7 +172,7 @@ fn fields(request: &Value, place: fn(&str) -> Place) -> Vec<Field> {
 
 /// Removes `null` from the schema of a URL or header field, since an absent value is simply omitted
 /// there.
-fn given(schema: &mut Map<String, Value>) {
+fn strip_null(schema: &mut Map<String, Value>) {
     if schema.get("default").is_some_and(Value::is_null) {
         schema.remove("default");
     }
@@ -197,22 +199,22 @@ fn first_sentence(text: &str) -> &str {
 }
 
 /// Rewrites all descriptions in a schema to remove Rust-specific syntax.
-fn in_plain_words(schema: &mut Value) {
+fn clean_descriptions(schema: &mut Value) {
     match schema {
         Value::Object(members) => {
             if let Some(Value::String(text)) = members.get_mut("description") {
-                *text = plain(text);
+                *text = strip_rustdoc(text);
             }
-            members.values_mut().for_each(in_plain_words);
+            members.values_mut().for_each(clean_descriptions);
         }
-        Value::Array(items) => items.iter_mut().for_each(in_plain_words),
+        Value::Array(items) => items.iter_mut().for_each(clean_descriptions),
         _ => {}
     }
 }
 
 /// Converts a doc comment to plain text: removes intra-doc links, joins wrapped lines, and replaces
 /// `None` with `null`.
-fn plain(comment: &str) -> String {
+fn strip_rustdoc(comment: &str) -> String {
     let paragraphs = comment.split("\n\n").map(|paragraph| paragraph.replace('\n', " "));
     let text = paragraphs.collect::<Vec<_>>().join("\n\n").replace("`None`", "`null`");
     let mut plain = String::with_capacity(text.len());
@@ -234,13 +236,13 @@ fn plain(comment: &str) -> String {
 mod tests {
     use super::*;
 
-    fn described(name: &str) -> Description {
+    fn description_of(name: &str) -> Description {
         let mut all = Descriptions::new().operations.into_iter();
         all.find(|operation| operation.name == name).expect("there is such an operation")
     }
 
     #[test]
-    fn a_doc_comment_is_read_without_rust() {
+    fn rustdoc_syntax_is_stripped() {
         for (comment, text) in [
             ("One line,\nand another.\n\nMore.", "One line, and another.\n\nMore."),
             (
@@ -253,12 +255,12 @@ mod tests {
             ),
             ("`links[0]` and [`", "`links[0]` and [`"),
         ] {
-            assert_eq!(plain(comment), text);
+            assert_eq!(strip_rustdoc(comment), text);
         }
     }
 
     #[test]
-    fn every_operation_and_every_field_says_what_it_is_for() {
+    fn every_operation_and_field_is_documented() {
         let Descriptions { operations, schemas } = Descriptions::new();
         for operation in &operations {
             let name = &operation.name;
@@ -273,28 +275,28 @@ mod tests {
     }
 
     #[test]
-    fn a_field_in_the_url_is_left_out_and_never_null() {
-        let operation = described("SetFields");
+    fn url_fields_are_never_nullable() {
+        let operation = description_of("SetFields");
         let places: Vec<_> =
             operation.fields.iter().map(|field| (field.name.as_str(), field.place)).collect();
         assert_eq!(
             places,
             [
-                ("path", Place::Path),
-                ("timeout", Place::Query),
-                ("try_for", Place::Query),
-                ("wait", Place::Query),
-                ("if_match", Place::Header("If-Match")),
-                ("secret", Place::Body),
-                ("set", Place::Body),
-                ("unset", Place::Body),
+                ("path", ParamLocation::Path),
+                ("timeout", ParamLocation::Query),
+                ("try_for", ParamLocation::Query),
+                ("wait", ParamLocation::Query),
+                ("if_match", ParamLocation::Header("If-Match")),
+                ("secret", ParamLocation::Body),
+                ("set", ParamLocation::Body),
+                ("unset", ParamLocation::Body),
             ]
         );
-        for field in operation.fields.iter().filter(|field| field.place != Place::Body) {
+        for field in operation.fields.iter().filter(|field| field.place != ParamLocation::Body) {
             assert!(!field.schema.to_string().contains("null"), "{field:?}");
         }
         assert!(operation.may_be_on_its_way && operation.has_stamp);
         assert!(operation.errors().contains(&ErrorCode::Changed));
-        assert!(!described("GetStatus").errors().contains(&ErrorCode::Changed));
+        assert!(!description_of("GetStatus").errors().contains(&ErrorCode::Changed));
     }
 }

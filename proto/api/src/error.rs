@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_has_three_members_always() {
+    fn error_json_always_has_three_fields() {
         let error = ApiError::new(ErrorCode::NotFound, "there is no node \"x\"");
         let text = serde_json::to_value(&error).unwrap();
         assert_eq!(
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gives_way_to_force_is_told_apart_and_ends_as_any_refusal() {
+    fn needs_force_has_own_code_and_exits_as_refusal() {
         let code = serde_json::to_value(ErrorCode::NeedsForce).unwrap();
         assert_eq!(code, json!("needs_force"));
         let ends = (ErrorCode::NeedsForce.exit(), ErrorCode::NeedsForce.http_status());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_of_a_newer_version_is_a_failure() {
+    fn unknown_error_code_exits_as_failure() {
         let text = json!({"code": "quota", "message": "full", "hint": "wait", "more": 1});
         let error: ApiError = serde_json::from_value(text).unwrap();
         assert_eq!(error.code, ErrorCode::Unknown);

@@ -23,7 +23,7 @@ pub const HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// A stream entry: an item, or a gap in place of missed items.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Told<T> {
+pub enum StreamEntry<T> {
     /// An item, serialized as itself.
     Item(T),
     /// A gap, serialized as `{"gap": {...}}`. No item has a field of that name.
@@ -33,7 +33,7 @@ pub enum Told<T> {
 /// The JSON key that identifies a gap.
 const GAP: &str = "gap";
 
-impl<T: Serialize> Serialize for Told<T> {
+impl<T: Serialize> Serialize for StreamEntry<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Item(item) => item.serialize(serializer),
@@ -46,14 +46,14 @@ impl<T: Serialize> Serialize for Told<T> {
     }
 }
 
-impl<'de, T: DeserializeOwned> Deserialize<'de> for Told<T> {
+impl<'de, T: DeserializeOwned> Deserialize<'de> for StreamEntry<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut value = Value::deserialize(deserializer)?;
-        let told = match value.get_mut(GAP) {
+        let entry = match value.get_mut(GAP) {
             Some(gap) => serde_json::from_value(gap.take()).map(Self::Gap),
             None => serde_json::from_value(value).map(Self::Item),
         };
-        told.map_err(D::Error::custom)
+        entry.map_err(D::Error::custom)
     }
 }
 
@@ -239,9 +239,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_told_apart_from_every_item() {
+    fn gap_is_distinguishable_from_items() {
         let gap = Gap::of_slow_reader(3, "7-1".into(), "7-4".into());
-        let text = serde_json::to_value(Told::<Event>::Gap(gap.clone())).unwrap();
+        let text = serde_json::to_value(StreamEntry::<Event>::Gap(gap.clone())).unwrap();
         assert_eq!(
             text,
             json!({"gap": {
@@ -249,13 +249,16 @@ mod tests {
                 "message": "3 are missed here: they came faster than this reader took them",
             }})
         );
-        assert_eq!(serde_json::from_value::<Told<Event>>(text).unwrap(), Told::Gap(gap));
+        assert_eq!(
+            serde_json::from_value::<StreamEntry<Event>>(text).unwrap(),
+            StreamEntry::Gap(gap)
+        );
 
         let event =
             json!({"id": "7-5", "at": "", "kind": "down", "node": null, "message": "", "data": 1});
-        let told: Told<Event> = serde_json::from_value(event.clone()).unwrap();
-        assert!(matches!(&told, Told::Item(item) if item.id == "7-5"));
-        assert_eq!(serde_json::to_value(told).unwrap(), event);
-        assert!(serde_json::from_value::<Told<Event>>(json!({"gap": 1})).is_err());
+        let entry: StreamEntry<Event> = serde_json::from_value(event.clone()).unwrap();
+        assert!(matches!(&entry, StreamEntry::Item(item) if item.id == "7-5"));
+        assert_eq!(serde_json::to_value(entry).unwrap(), event);
+        assert!(serde_json::from_value::<StreamEntry<Event>>(json!({"gap": 1})).is_err());
     }
 }

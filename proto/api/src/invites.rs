@@ -11,7 +11,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Item, LOOKING_MAX, Listed, Method, Named, Operation, Span, Whole, flag};
+use super::{Item, JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Span, flag};
 
 pub use peerage_cluster::invitation::{Progress, progress};
 
@@ -42,7 +42,7 @@ impl Uses {
     }
 
     /// Returns whether the token remains valid after its first use.
-    pub fn outlives_one(self) -> bool {
+    pub fn is_reusable(self) -> bool {
         self != Self::default()
     }
 }
@@ -150,7 +150,7 @@ pub struct CreateInvite {
 }
 
 impl Operation for CreateInvite {
-    type Answer = Whole<CreatedInvite>;
+    type Answer = JsonResponse<CreatedInvite>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "invites";
     const VERB: Verb = Verb::INVITE;
@@ -236,7 +236,7 @@ pub struct RevokeInvite {
 }
 
 impl Operation for RevokeInvite {
-    type Answer = Whole<Invite>;
+    type Answer = JsonResponse<Invite>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "invites/{id}";
     const VERB: Verb = Verb::INVITE;
@@ -255,7 +255,7 @@ pub struct Inspect {
 }
 
 impl Operation for Inspect {
-    type Answer = Whole<Inspection>;
+    type Answer = JsonResponse<Inspection>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "inspect";
     const VERB: Verb = Verb::audit(Area::DataCenter);
@@ -267,7 +267,7 @@ impl Operation for Inspect {
     /// Uses the read timeout. The method is POST only to keep the token out of URLs, which end up
     /// in logs.
     fn patience(&self) -> Duration {
-        LOOKING_MAX
+        READ_TIMEOUT
     }
 }
 
@@ -316,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uses_are_a_number_or_any_and_one_where_nobody_says() {
+    fn uses_parses_number_or_any_and_defaults_to_one() {
         let read = |body| serde_json::from_value::<CreateInvite>(body).map(|i| i.uses.at_most());
         for (body, uses) in [
             (json!({}), Some(1)),

@@ -14,17 +14,17 @@
 
 pub mod access;
 pub mod apply;
+pub mod apply_status;
 pub mod approvals;
+pub mod audit;
 pub mod backup;
 pub mod certs;
-pub mod deeds;
+pub mod commit_confirm;
 pub mod description;
-pub mod effects;
 pub mod error;
 pub mod events;
 #[doc(hidden)]
 pub mod formats;
-pub mod going_back;
 pub mod guests;
 pub mod invites;
 pub mod links;
@@ -32,7 +32,8 @@ pub mod members;
 pub mod node;
 pub mod openapi;
 mod operation;
-mod place;
+mod params;
+pub mod rollback;
 pub mod schema;
 pub mod secrets;
 pub mod settings;
@@ -40,7 +41,6 @@ pub mod since;
 pub mod span;
 mod table;
 pub mod target;
-pub mod trial;
 pub mod wait;
 
 use std::num::NonZeroU32;
@@ -52,13 +52,14 @@ use serde::{Deserialize, Serialize};
 
 pub use error::{ApiError, ErrorCode, Exit};
 pub use operation::{
-    Ends, Item, Kind, Large, Listed, Method, Operation, Output, Part, Raw, Shape, Streamed, Whole,
+    FiniteResponse, Item, JsonResponse, Kind, Large, Listed, Method, Operation, Output, Part, Raw,
+    Shape, Streamed,
 };
-pub use peerage_crdt::composed;
+pub use params::{Outline, ParamLocation};
+pub use peerage_crdt::to_nfc;
 pub use peerage_types::sealing::is_sealed;
-pub use peerage_types::time::HowLong;
+pub use peerage_types::time::HumanDuration;
 pub use peerage_types::{text, values};
-pub use place::{Outline, Place};
 pub use since::Since;
 pub use span::Span;
 pub use wait::{Wait, WaitOutcome};
@@ -73,10 +74,10 @@ pub const IF_MATCH: &str = "if_match";
 pub const LAST_EVENT_ID: &str = "last_event_id";
 
 /// Timeout for read-only operations, which the agent serves from memory.
-pub const LOOKING_MAX: Duration = Duration::from_secs(10);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for write operations. A faulty disk may block for its own 30-second timeout first.
-pub const WRITING_MAX: Duration = Duration::from_secs(60);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Default time that a write waits for replication to other nodes.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(10);
@@ -158,7 +159,7 @@ mod tests {
     use super::settings::{ListDocuments, SetFields};
 
     #[test]
-    fn a_flag_is_read_from_a_body_and_from_a_query() {
+    fn flag_parses_from_body_and_query() {
         for (value, expected) in [(json!(true), true), (json!(""), true), (json!("0"), false)] {
             let read: ListDocuments = serde_json::from_value(json!({"full": value})).unwrap();
             assert_eq!(read.full, expected);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_no_operation_has_is_named() {
+    fn unknown_field_is_named_in_the_error() {
         let request = json!({"path": "a", "sett": {}});
         let error = serde_json::from_value::<SetFields>(request).unwrap_err().to_string();
         assert!(error.contains("`sett`") && error.contains("`set`"), "{error}");

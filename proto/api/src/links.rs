@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::members::MemberState;
-use super::{Item, Listed, Method, Operation, Span, Whole, count, flag};
+use super::{Item, JsonResponse, Listed, Method, Operation, Span, count, flag};
 
 /// Returns this node's links, and the link in use with each member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,7 +16,7 @@ use super::{Item, Listed, Method, Operation, Span, Whole, count, flag};
 pub struct GetLinks {}
 
 impl Operation for GetLinks {
-    type Answer = Whole<Links>;
+    type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "links";
     const VERB: Verb = Verb::audit(Area::Node);
@@ -96,7 +96,7 @@ pub struct GetNodeLinks {
 }
 
 impl Operation for GetNodeLinks {
-    type Answer = Whole<PeerLinks>;
+    type Answer = JsonResponse<PeerLinks>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "links/{node}";
     const VERB: Verb = Verb::audit(Area::Node);
@@ -111,7 +111,7 @@ impl Operation for GetNodeLinks {
 #[serde(deny_unknown_fields)]
 pub struct SetLinks {
     /// At least one link, at most 16. Links with the same priority are tried in this order.
-    pub links: Vec<LinkWish>,
+    pub links: Vec<RequestedLink>,
     /// The trial period; `None` for a permanent change. Unless the links are confirmed in time, the
     /// node restores its previous links, even if it has become unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -119,7 +119,7 @@ pub struct SetLinks {
 }
 
 impl Operation for SetLinks {
-    type Answer = Whole<Links>;
+    type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "links";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -135,7 +135,7 @@ impl Operation for SetLinks {
 pub struct ConfirmLinks {}
 
 impl Operation for ConfirmLinks {
-    type Answer = Whole<Links>;
+    type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "links";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -148,7 +148,8 @@ impl Operation for ConfirmLinks {
 /// A link in a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct LinkWish {
+#[schemars(rename = "LinkWish")]
+pub struct RequestedLink {
     /// An IP address or DNS name, with an optional `:PORT`. The default is the port that the agent
     /// listens on.
     pub address: String,
@@ -161,7 +162,7 @@ pub struct LinkWish {
 }
 
 /// Parses `ADDRESS[:PORT][@PRIORITY]`. The agent validates the address.
-impl FromStr for LinkWish {
+impl FromStr for RequestedLink {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -183,7 +184,7 @@ impl FromStr for LinkWish {
 pub struct ResetLinks {}
 
 impl Operation for ResetLinks {
-    type Answer = Whole<Links>;
+    type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "links";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -261,8 +262,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_an_address_and_after_an_at_its_priority() {
-        let read = |text: &str| text.parse::<LinkWish>().map(|wish| (wish.address, wish.priority));
+    fn link_parses_address_and_priority() {
+        let read =
+            |text: &str| text.parse::<RequestedLink>().map(|link| (link.address, link.priority));
         assert_eq!(read("10.0.1.5"), Ok(("10.0.1.5".into(), None)));
         assert_eq!(read("10.0.1.5:99@2"), Ok(("10.0.1.5:99".into(), Some(2))));
         assert_eq!(read("[2001:db8::5]:99@255"), Ok(("[2001:db8::5]:99".into(), Some(255))));

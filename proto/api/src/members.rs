@@ -4,12 +4,12 @@ use std::fmt;
 
 use peerage_model::access::{Area, Resource, Right, Verb};
 use peerage_model::guests::{Maintenance, Summary};
-use peerage_types::notice::Told;
+use peerage_types::notice::SharedNotice;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::target::{Key, Subject};
-use super::{Item, Listed, Method, Operation, Whole, flag};
+use super::{Item, JsonResponse, Listed, Method, Operation, flag};
 
 /// Lists the members, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -49,7 +49,7 @@ pub enum MemberState {
 
 impl MemberState {
     /// Returns the serialized name of the state.
-    pub fn word(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         match self {
             Self::Alive => "alive",
             Self::Suspect => "suspect",
@@ -68,7 +68,7 @@ impl MemberState {
 
 impl fmt::Display for MemberState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -139,10 +139,10 @@ pub struct Member {
     pub stalled_s: Option<f64>,
     /// The notices that the member reports, most severe first.
     #[serde(default)]
-    pub notices: Vec<Told>,
+    pub notices: Vec<SharedNotice>,
     /// Whether it may admit other nodes. A member admitted beyond its invitation's use limit, or by
     /// such a member, may not until it is accepted.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub accepted: bool,
     /// Why it may not admit other nodes; `None` if it may.
     #[serde(default)]
@@ -169,7 +169,7 @@ impl Subject for Member {
             Some(Key::Id) => fits(&self.id),
             Some(Key::Node) => fits(&self.name) || fits(&self.id),
             Some(Key::State) => {
-                fits(self.state.word()) || (self.maintenance.is_some() && fits("maintenance"))
+                fits(self.state.as_str()) || (self.maintenance.is_some() && fits("maintenance"))
             }
             Some(Key::Tag) => self.tags.iter().any(|tag| fits(tag)),
             Some(Key::Version) => self.version.as_deref().is_some_and(fits),
@@ -186,7 +186,7 @@ impl Item for Member {
 }
 
 /// The default for agents of a version that does not send the field.
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -201,7 +201,7 @@ pub struct RenameMember {
 }
 
 impl Operation for RenameMember {
-    type Answer = Whole<Renamed>;
+    type Answer = JsonResponse<Renamed>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "members/{node}";
     const VERB: Verb = Verb::modify(Area::Member);
@@ -232,7 +232,7 @@ pub struct AcceptMember {
 }
 
 impl Operation for AcceptMember {
-    type Answer = Whole<Accepted>;
+    type Answer = JsonResponse<Accepted>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/accept";
     const VERB: Verb = Verb::modify(Area::Member);
@@ -272,7 +272,7 @@ pub struct RemoveMember {
 }
 
 impl Operation for RemoveMember {
-    type Answer = Whole<Removed>;
+    type Answer = JsonResponse<Removed>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "members/{node}";
     const VERB: Verb = Verb::modify(Area::Member);
@@ -349,7 +349,7 @@ mod tests {
     use super::MemberState;
 
     #[test]
-    fn a_state_travels_as_its_word_and_one_of_a_newer_version_is_handed_on() {
+    fn member_state_round_trips_including_unknown_values() {
         let known = [
             MemberState::Alive,
             MemberState::Suspect,
@@ -358,8 +358,11 @@ mod tests {
             MemberState::Removed,
         ];
         for state in known.into_iter().chain([MemberState::Other("draining".into())]) {
-            assert_eq!(serde_json::to_value(&state).unwrap(), json!(state.word()));
-            assert_eq!(serde_json::from_value::<MemberState>(json!(state.word())).unwrap(), state);
+            assert_eq!(serde_json::to_value(&state).unwrap(), json!(state.as_str()));
+            assert_eq!(
+                serde_json::from_value::<MemberState>(json!(state.as_str())).unwrap(),
+                state
+            );
         }
     }
 }

@@ -7,8 +7,8 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::settings::Room;
-use super::{Method, Named, Operation, Whole, flag};
+use super::settings::SettingsUsage;
+use super::{JsonResponse, Method, Named, Operation, flag};
 
 /// Returns the status of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,7 +16,7 @@ use super::{Method, Named, Operation, Whole, flag};
 pub struct GetStatus {}
 
 impl Operation for GetStatus {
-    type Answer = Whole<Status>;
+    type Answer = JsonResponse<Status>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "status";
     const VERB: Verb = Verb::audit(Area::Node);
@@ -155,7 +155,7 @@ pub struct SettingsSummary {
     /// The number of unresolved conflicts.
     pub conflicts: u64,
     /// Storage usage by category, and the quota.
-    pub room: Room,
+    pub room: SettingsUsage,
 }
 
 /// A notice to the operator, with what to do about it.
@@ -191,7 +191,7 @@ pub struct CreateDataCenter {
 }
 
 impl Operation for CreateDataCenter {
-    type Answer = Whole<Created>;
+    type Answer = JsonResponse<Created>;
     const METHOD: Method = Create::METHOD;
     const PATH: &'static str = Create::PATH;
     const VERB: Verb = Create::VERB;
@@ -210,7 +210,7 @@ pub struct Create {
 }
 
 impl Operation for Create {
-    type Answer = Whole<Created>;
+    type Answer = JsonResponse<Created>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "create";
     const VERB: Verb = Verb::modify(Area::DataCenter);
@@ -238,7 +238,7 @@ pub struct RenameDataCenter {
 }
 
 impl Operation for RenameDataCenter {
-    type Answer = Whole<RenamedDataCenter>;
+    type Answer = JsonResponse<RenamedDataCenter>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "datacenter";
     const VERB: Verb = Verb::modify(Area::DataCenter);
@@ -276,10 +276,10 @@ pub struct Join {
 }
 
 /// Timeout for a join. The node tries the seeds in sequence, and each may be slow.
-const JOINING_MAX: Duration = Duration::from_secs(300);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Operation for Join {
-    type Answer = Whole<Joined>;
+    type Answer = JsonResponse<Joined>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "join";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -289,7 +289,7 @@ impl Operation for Join {
     }
 
     fn patience(&self) -> Duration {
-        JOINING_MAX
+        JOIN_TIMEOUT
     }
 }
 
@@ -316,7 +316,7 @@ pub struct CheckJoin {
 }
 
 impl Operation for CheckJoin {
-    type Answer = Whole<JoinChecks>;
+    type Answer = JsonResponse<JoinChecks>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "join/check";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -326,7 +326,7 @@ impl Operation for CheckJoin {
     }
 
     fn patience(&self) -> Duration {
-        JOINING_MAX
+        JOIN_TIMEOUT
     }
 }
 
@@ -384,7 +384,7 @@ pub struct Meet {
 }
 
 impl Operation for Meet {
-    type Answer = Whole<Met>;
+    type Answer = JsonResponse<ReconnectOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "meet";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -394,24 +394,26 @@ impl Operation for Meet {
     }
 
     fn patience(&self) -> Duration {
-        JOINING_MAX
+        JOIN_TIMEOUT
     }
 }
 
 /// The result of a reconnect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Met {
+#[schemars(rename = "Met")]
+pub struct ReconnectOutcome {
     /// The cluster.
     pub datacenter: Named,
     /// The seeds that are now connected; at least one.
     pub met: Vec<Named>,
     /// The seeds that are not connected.
-    pub missed: Vec<Missed>,
+    pub missed: Vec<UnreachedSeed>,
 }
 
 /// A seed that could not be connected to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Missed {
+#[schemars(rename = "Missed")]
+pub struct UnreachedSeed {
     /// The seed's name, or its id prefix if the name is unknown.
     pub name: String,
     /// The full id.
@@ -431,7 +433,7 @@ pub struct Leave {
 }
 
 impl Operation for Leave {
-    type Answer = Whole<Departure>;
+    type Answer = JsonResponse<Departure>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "leave";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -454,7 +456,7 @@ pub struct ResetIdentity {
 }
 
 impl Operation for ResetIdentity {
-    type Answer = Whole<IdentityReset>;
+    type Answer = JsonResponse<IdentityReset>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "reset";
     const VERB: Verb = Verb::modify(Area::Node);

@@ -9,7 +9,7 @@ use peerage_model::access::COOKIE_NAME;
 use serde_json::{Map, Value, json};
 
 use super::description::{Description, Descriptions, Field};
-use super::{ErrorCode, Kind, Place};
+use super::{ErrorCode, Kind, ParamLocation};
 
 /// The path of the document.
 pub const OPENAPI: &str = "/api/v1/openapi.json";
@@ -28,7 +28,7 @@ pub fn document(version: &str) -> Value {
         let path = paths.entry(&described.path).or_default();
         path.insert(described.method.name().to_lowercase(), operation(described));
     }
-    let responses = failures(&schemas);
+    let responses = error_responses(&schemas);
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -62,15 +62,15 @@ pub fn document(version: &str) -> Value {
 
 fn operation(described: &Description) -> Value {
     let (in_body, elsewhere): (Vec<_>, Vec<_>) =
-        described.fields.iter().partition(|field| field.place == Place::Body);
+        described.fields.iter().partition(|field| field.place == ParamLocation::Body);
     let mut operation = json!({
         "operationId": described.name,
         "summary": described.summary,
         "description": format!("{}\n\nIt takes the right `{}`.", described.text, described.verb),
-        "tags": [described.verb.area.word()],
+        "tags": [described.verb.area.as_str()],
         "x-required-right": described.verb.to_string(),
         "parameters": elsewhere.into_iter().map(parameter).collect::<Vec<_>>(),
-        "responses": answers(described),
+        "responses": operation_responses(described),
     });
     if !in_body.is_empty() {
         operation["requestBody"] = body(&in_body);
@@ -80,9 +80,9 @@ fn operation(described: &Description) -> Value {
 
 fn parameter(field: &Field) -> Value {
     let (place, name) = match field.place {
-        Place::Path => ("path", field.name.as_str()),
-        Place::Header(name) => ("header", name),
-        Place::Query | Place::Body => ("query", field.name.as_str()),
+        ParamLocation::Path => ("path", field.name.as_str()),
+        ParamLocation::Header(name) => ("header", name),
+        ParamLocation::Query | ParamLocation::Body => ("query", field.name.as_str()),
     };
     let mut parameter = json!({
         "name": name,
@@ -92,7 +92,7 @@ fn parameter(field: &Field) -> Value {
         "schema": field.schema,
     });
     // A bare `?full` sets the flag.
-    if field.place == Place::Query && field.schema["type"] == "boolean" {
+    if field.place == ParamLocation::Query && field.schema["type"] == "boolean" {
         parameter["allowEmptyValue"] = true.into();
     }
     parameter
@@ -118,7 +118,7 @@ fn body(fields: &[&Field]) -> Value {
 }
 
 /// Returns an operation's responses, by HTTP status.
-fn answers(described: &Description) -> Map<String, Value> {
+fn operation_responses(described: &Description) -> Map<String, Value> {
     let mut answers = Map::new();
     let mut done = json!({"description": "Success.", "content": content(described)});
     if described.has_stamp {
@@ -136,7 +136,7 @@ fn answers(described: &Description) -> Map<String, Value> {
     }
     answers.insert("200".into(), done);
     for code in described.errors() {
-        let response = json!({"$ref": format!("#/components/responses/{}", named(code))});
+        let response = json!({"$ref": format!("#/components/responses/{}", response_name(code))});
         answers.insert(code.http_status().to_string(), response);
     }
     answers
@@ -175,34 +175,34 @@ fn content(described: &Description) -> Value {
 }
 
 /// Returns the error responses: one per HTTP status, describing all codes with that status.
-fn failures(schemas: &Map<String, Value>) -> Map<String, Value> {
+fn error_responses(schemas: &Map<String, Value>) -> Map<String, Value> {
     let mut responses = Map::new();
     for code in ErrorCode::OF_AGENTS {
         let same = |other: &ErrorCode| other.http_status() == code.http_status();
-        let codes = ErrorCode::OF_AGENTS.into_iter().filter(same).map(word);
-        let texts = codes.map(|word| format!("`{word}`: {}", meaning(&word, schemas)));
+        let codes = ErrorCode::OF_AGENTS.into_iter().filter(same).map(code_name);
+        let texts = codes.map(|word| format!("`{word}`: {}", code_description(&word, schemas)));
         let response = json!({
             "description": texts.collect::<Vec<_>>().join("\n\n"),
             "content": {"application/json": {"schema": {"$ref": "#/components/schemas/ApiError"}}},
         });
-        responses.insert(named(code), response);
+        responses.insert(response_name(code), response);
     }
     responses
 }
 
 /// Returns the name of the shared response for this code's status: the first code with that status.
-fn named(code: ErrorCode) -> String {
+fn response_name(code: ErrorCode) -> String {
     let first = ErrorCode::OF_AGENTS.into_iter().find(|of| of.http_status() == code.http_status());
-    word(first.unwrap_or(code))
+    code_name(first.unwrap_or(code))
 }
 
 /// Returns the serialized name of an error code.
-fn word(code: ErrorCode) -> String {
+fn code_name(code: ErrorCode) -> String {
     json!(code).as_str().unwrap_or_default().to_owned()
 }
 
 /// Returns the description of an error code from the `ErrorCode` schema.
-fn meaning<'s>(word: &str, schemas: &'s Map<String, Value>) -> &'s str {
+fn code_description<'s>(word: &str, schemas: &'s Map<String, Value>) -> &'s str {
     let codes = schemas.get("ErrorCode").and_then(|codes| codes["oneOf"].as_array());
     let code = codes.into_iter().flatten().find(|code| code["const"] == word);
     code.and_then(|code| code["description"].as_str()).unwrap_or_default()
@@ -213,10 +213,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reference_in_the_document_leads_somewhere() {
+    fn every_reference_resolves() {
         let document = document("1.2.3");
         let mut references = Vec::new();
-        collect(&document, &mut references);
+        collect_references(&document, &mut references);
         assert!(references.len() > 100, "{references:?}");
         for reference in references {
             let pointer = reference.strip_prefix('#').expect("all is in the document");
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_is_told_as_it_travels() {
+    fn operation_matches_its_http_mapping() {
         let document = document("1.2.3");
         let set = &document["paths"]["/api/v1/settings/{path}"]["patch"];
         assert_eq!(set["operationId"], "SetFields");
@@ -242,36 +242,38 @@ mod tests {
     }
 
     #[test]
-    fn every_code_of_an_agent_says_what_it_means() {
+    fn every_error_code_has_a_description() {
         let document = document("1.2.3");
         let responses = document["components"]["responses"].as_object().unwrap();
         for code in ErrorCode::OF_AGENTS {
-            let text = responses[&named(code)]["description"].as_str().unwrap();
-            let (_, meaning) = text.split_once(&format!("`{}`: ", word(code))).unwrap();
+            let text = responses[&response_name(code)]["description"].as_str().unwrap();
+            let (_, meaning) = text.split_once(&format!("`{}`: ", code_name(code))).unwrap();
             assert!(!meaning.trim().is_empty() && !meaning.starts_with('`'), "{text}");
         }
     }
 
     #[test]
-    fn no_code_of_the_schema_is_left_out() {
+    fn error_responses_cover_all_schema_codes() {
         let document = document("1.2.3");
         let codes = document["components"]["schemas"]["ErrorCode"]["oneOf"].as_array().unwrap();
-        let mut documented: Vec<_> = ErrorCode::OF_AGENTS.into_iter().map(word).collect();
+        let mut documented: Vec<_> = ErrorCode::OF_AGENTS.into_iter().map(code_name).collect();
         let mut all: Vec<_> = codes.iter().map(|c| c["const"].as_str().unwrap()).collect();
         documented.sort();
         all.sort();
         assert_eq!(documented, all, "a code that no agent returns is skipped in the schema");
     }
 
-    fn collect(value: &Value, references: &mut Vec<String>) {
+    fn collect_references(value: &Value, references: &mut Vec<String>) {
         match value {
             Value::Object(members) => {
                 if let Some(Value::String(reference)) = members.get("$ref") {
                     references.push(reference.clone());
                 }
-                members.values().for_each(|value| collect(value, references));
+                members.values().for_each(|value| collect_references(value, references));
             }
-            Value::Array(items) => items.iter().for_each(|value| collect(value, references)),
+            Value::Array(items) => {
+                items.iter().for_each(|value| collect_references(value, references))
+            }
             _ => {}
         }
     }

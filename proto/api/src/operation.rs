@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BODY_BYTES_MAX, LOOKING_MAX, WRITING_MAX};
+use super::{BODY_BYTES_MAX, READ_TIMEOUT, WRITE_TIMEOUT};
 
 /// The HTTP method of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Method {
     }
 
     /// Returns whether the method is read-only.
-    pub const fn only_looks(self) -> bool {
+    pub const fn is_read_only(self) -> bool {
         matches!(self, Self::Get)
     }
 
@@ -102,7 +102,7 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     /// Returns the timeout for the response to begin, after which a client assumes that the agent
     /// hangs. It is shorter for reads, which are served from memory.
     fn patience(&self) -> Duration {
-        if Self::METHOD.only_looks() { LOOKING_MAX } else { WRITING_MAX }
+        if Self::METHOD.is_read_only() { READ_TIMEOUT } else { WRITE_TIMEOUT }
     }
 }
 
@@ -134,7 +134,7 @@ pub enum Kind {
 
 /// A single JSON value that is small, or is the result of a write and is sent regardless of size.
 #[derive(Debug)]
-pub struct Whole<T>(PhantomData<T>);
+pub struct JsonResponse<T>(PhantomData<T>);
 
 /// A single JSON value that may be large. The agent builds it once its memory budget allows.
 #[derive(Debug)]
@@ -165,7 +165,7 @@ pub trait Item: Part {
     fn right(&self) -> Option<Right<'_>>;
 }
 
-impl<T: Part> Shape for Whole<T> {
+impl<T: Part> Shape for JsonResponse<T> {
     type Output = T;
     const KIND: Kind = Kind::Whole;
 }
@@ -192,8 +192,8 @@ impl Shape for Raw {
 }
 
 /// A finite response, which a client can await in full.
-pub trait Ends: Shape {}
+pub trait FiniteResponse: Shape {}
 
-impl<T: Part> Ends for Whole<T> {}
-impl<T: Part> Ends for Large<T> {}
-impl<T: Item> Ends for Listed<T> {}
+impl<T: Part> FiniteResponse for JsonResponse<T> {}
+impl<T: Part> FiniteResponse for Large<T> {}
+impl<T: Item> FiniteResponse for Listed<T> {}

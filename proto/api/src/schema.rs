@@ -135,7 +135,7 @@ impl FieldInfo {
 
 /// Returns CLI help text that lists the sections with their types or fields.
 pub fn sections_help() -> String {
-    let told = |section: &peerage_model::settings::Section| {
+    let format_section = |section: &peerage_model::settings::Section| {
         let (what, names) = match section.types {
             [] => ("fields", Vec::from_iter(section.fields.iter().map(|rule| rule.name))),
             types => ("types", Vec::from_iter(types.iter().map(|one| one.name))),
@@ -148,6 +148,6 @@ pub fn sections_help() -> String {
             names.join(", ")
         )
     };
-    let sections: String = peerage_model::settings::SECTIONS.iter().map(told).collect();
+    let sections: String = peerage_model::settings::SECTIONS.iter().map(format_section).collect();
     format!("Sections (`peerage settings schema SECTION` explains their fields):{sections}")
 }

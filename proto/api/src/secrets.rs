@@ -25,7 +25,7 @@ impl Operation for ListExposed {
 
 /// Path prefix of a secret that is a user's TOTP key rather than a setting. The user's name
 /// follows.
-pub const OF_USERS: &str = "access/users/";
+pub const USER_PATH_PREFIX: &str = "access/users/";
 
 /// A secret that must be replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    Item, Large, Listed, Method, Operation, Since, Span, WAIT_DEFAULT, WRITING_MAX, Wait,
-    WaitOutcome, Whole, flag,
+    Item, JsonResponse, Large, Listed, Method, Operation, Since, Span, WAIT_DEFAULT, WRITE_TIMEOUT,
+    Wait, WaitOutcome, flag,
 };
 
 /// The fields of a document, as JSON values by name.
@@ -133,7 +133,7 @@ pub struct StampedDocument {
     pub in_force: Option<Fields>,
     /// The trial changes that await confirmation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub tried: Vec<Tried>,
+    pub tried: Vec<UnconfirmedChange>,
     /// If secrets were requested: why each one that this node cannot decrypt failed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unopened: BTreeMap<String, String>,
@@ -142,7 +142,8 @@ pub struct StampedDocument {
 /// A trial change. Unless it is confirmed in time, each node restores the previous values, by its
 /// own clock.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Tried {
+#[schemars(rename = "Tried")]
+pub struct UnconfirmedChange {
     /// When the trial ends, as RFC 3339.
     pub until: String,
     /// The fields whose values it determines.
@@ -183,7 +184,7 @@ pub struct SetFields {
 }
 
 impl Operation for SetFields {
-    type Answer = Whole<WriteOutcome>;
+    type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "settings/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
@@ -196,7 +197,7 @@ impl Operation for SetFields {
     }
 
     fn patience(&self) -> Duration {
-        waiting(self.wait, self.timeout)
+        write_timeout(self.wait, self.timeout)
     }
 }
 
@@ -220,7 +221,7 @@ pub struct RemoveDocument {
 }
 
 impl Operation for RemoveDocument {
-    type Answer = Whole<WriteOutcome>;
+    type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "settings/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
@@ -231,7 +232,7 @@ impl Operation for RemoveDocument {
     }
 
     fn patience(&self) -> Duration {
-        waiting(self.wait, self.timeout)
+        write_timeout(self.wait, self.timeout)
     }
 }
 
@@ -256,7 +257,7 @@ pub struct Revert {
 }
 
 impl Operation for Revert {
-    type Answer = Whole<WriteOutcome>;
+    type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "revert/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
@@ -269,7 +270,7 @@ impl Operation for Revert {
     }
 
     fn patience(&self) -> Duration {
-        waiting(self.wait, self.timeout)
+        write_timeout(self.wait, self.timeout)
     }
 }
 
@@ -290,9 +291,9 @@ pub struct WriteOutcome {
 }
 
 /// Returns the total timeout of a write, including the wait for other nodes.
-pub(super) fn waiting(wait: Wait, timeout: Option<Span>) -> Duration {
+pub(super) fn write_timeout(wait: Wait, timeout: Option<Span>) -> Duration {
     let for_others = timeout.map_or(WAIT_DEFAULT, Span::duration);
-    WRITING_MAX + if wait == Wait::Local { Duration::ZERO } else { for_others }
+    WRITE_TIMEOUT + if wait == Wait::Local { Duration::ZERO } else { for_others }
 }
 
 /// Lists the changes of a document, newest first.
@@ -393,7 +394,7 @@ pub struct SettleConflict {
 }
 
 impl Operation for SettleConflict {
-    type Answer = Whole<WriteOutcome>;
+    type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "settle/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
@@ -406,7 +407,7 @@ impl Operation for SettleConflict {
     }
 
     fn patience(&self) -> Duration {
-        waiting(self.wait, self.timeout)
+        write_timeout(self.wait, self.timeout)
     }
 }
 
@@ -470,7 +471,8 @@ pub struct WrittenChange {
 /// The storage usage of a node's settings, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Room {
+#[schemars(rename = "Room")]
+pub struct SettingsUsage {
     /// Changes with a value that is current or part of a conflict. The limit applies to these.
     pub live_bytes: u64,
     /// The limit for `live_bytes`; a write that would exceed it is refused.
@@ -499,7 +501,7 @@ pub struct Room {
 pub struct CompactSettings {}
 
 impl Operation for CompactSettings {
-    type Answer = Whole<Compacted>;
+    type Answer = JsonResponse<Compacted>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "settings-compact";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -516,7 +518,7 @@ pub struct Compacted {
     /// The number of changes discarded, wholly or in part.
     pub forgotten: u64,
     /// The usage before compaction.
-    pub before: Room,
+    pub before: SettingsUsage,
     /// The usage after compaction.
-    pub after: Room,
+    pub after: SettingsUsage,
 }

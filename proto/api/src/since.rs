@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_beginning_is_a_span_back_a_time_or_ever() {
+    fn since_parses_duration_timestamp_or_ever() {
         const NOW_MS: u64 = 1_700_000_000_000;
         for (text, ms) in [
             ("2h", NOW_MS - 7_200_000),

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_reads_back_from_its_text() {
+    fn span_round_trips_through_string() {
         for (text, seconds) in [("90s", 90), ("24h", 86_400), ("1h30m", 5_400), ("7d", 604_800)] {
             let span: Span = text.parse().unwrap();
             assert_eq!(span.duration(), Duration::from_secs(seconds));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_span_is_refused() {
+    fn malformed_and_overlong_spans_are_rejected() {
         for text in ["", " ", "h", "1x", "-1s", "1.5h", "1h30", "30 1h", "1 h"] {
             assert!(matches!(text.parse::<Span>(), Err(SpanError::Malformed(_))), "{text:?}");
         }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn json_may_count_seconds() {
+    fn json_number_is_parsed_as_seconds() {
         assert_eq!(serde_json::from_str::<Span>("60").unwrap(), Span::seconds(60));
         assert_eq!(serde_json::from_str::<Span>("\"1m\"").unwrap(), Span::seconds(60));
         assert!(serde_json::from_str::<Span>("-1").is_err());

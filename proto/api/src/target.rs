@@ -28,7 +28,7 @@ pub enum Key {
     Version,
 }
 
-const OF_GUESTS: &[(&str, Key)] = &[
+const GUEST_KEYS: &[(&str, Key)] = &[
     ("address", Key::Address),
     ("engine", Key::Engine),
     ("id", Key::Id),
@@ -42,7 +42,7 @@ const OF_GUESTS: &[(&str, Key)] = &[
     ("tag", Key::Tag),
 ];
 
-const OF_NODES: &[(&str, Key)] = &[
+const NODE_KEYS: &[(&str, Key)] = &[
     ("id", Key::Id),
     ("name", Key::Name),
     ("node", Key::Node),
@@ -76,9 +76,9 @@ impl Target {
     /// # Errors
     /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_guests(text: &str) -> Result<Self, String> {
-        Self::read(text, OF_GUESTS, |key, value| match key {
-            Key::Engine => value.parse().map(|engine: Engine| engine.word().to_owned()),
-            Key::State => one_of("state", value, &State::ALL.map(State::word)),
+        Self::parse(text, GUEST_KEYS, |key, value| match key {
+            Key::Engine => value.parse().map(|engine: Engine| engine.as_str().to_owned()),
+            Key::State => one_of("state", value, &State::ALL.map(State::as_str)),
             Key::Kind => one_of("kind", value, &["vm", "container"]),
             _ => Ok(value.to_owned()),
         })
@@ -89,22 +89,22 @@ impl Target {
     /// # Errors
     /// As for [`of_guests`](Self::of_guests).
     pub fn of_nodes(text: &str) -> Result<Self, String> {
-        Self::read(text, OF_NODES, |key, value| match key {
+        Self::parse(text, NODE_KEYS, |key, value| match key {
             Key::State => one_of("state", value, &NODE_STATES),
             _ => Ok(value.to_owned()),
         })
     }
 
     /// Returns whether `subject` matches all terms.
-    pub fn picks(&self, subject: &impl Subject) -> bool {
-        self.0.iter().all(|term| subject.has(term.key, &|text| term.fits(text)))
+    pub fn matches(&self, subject: &impl Subject) -> bool {
+        self.0.iter().all(|term| subject.has(term.key, &|text| term.matches(text)))
     }
 
     /// Returns whether guests of this node can match, so that the node needs to be queried.
-    pub fn may_pick_on(&self, name: &str, id: &str, tags: &[String]) -> bool {
+    pub fn may_match_node(&self, name: &str, id: &str, tags: &[String]) -> bool {
         self.0.iter().all(|term| match term.key {
-            Some(Key::Node) => term.fits(name) || term.fits(id),
-            Some(Key::NodeTag) => tags.iter().any(|tag| term.fits(tag)),
+            Some(Key::Node) => term.matches(name) || term.matches(id),
+            Some(Key::NodeTag) => tags.iter().any(|tag| term.matches(tag)),
             _ => true,
         })
     }
@@ -122,7 +122,7 @@ impl Target {
         !self.0.is_empty() && self.0.iter().all(|term| term.key.is_some())
     }
 
-    fn read(
+    fn parse(
         text: &str,
         keys: &[(&str, Key)],
         checked: impl Fn(Key, &str) -> Result<String, String>,
@@ -157,7 +157,7 @@ impl Target {
 }
 
 impl Term {
-    fn fits(&self, text: &str) -> bool {
+    fn matches(&self, text: &str) -> bool {
         let fits = |text: &str| self.values.iter().any(|value| value.matches(text));
         if text.chars().any(char::is_uppercase) { fits(&text.to_lowercase()) } else { fits(text) }
     }
@@ -190,8 +190,8 @@ mod tests {
     }
 
     #[test]
-    fn all_terms_must_fit_and_one_value_of_each() {
-        let picks = |text: &str| Target::of_guests(text).unwrap().picks(&Web);
+    fn all_terms_and_any_value_must_match() {
+        let picks = |text: &str| Target::of_guests(text).unwrap().matches(&Web);
         for text in [
             "",
             "eb",
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_misspelt_is_told_with_what_there_is() {
+    fn misspelt_term_error_lists_valid_choices() {
         for (text, words) in
             [("stat:running", "state, tag"), ("state:up", "running, "), ("tag:", "lacks")]
         {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_name_is_not_explicit() {
+    fn substring_term_is_not_explicit() {
         let is = |text: &str| Target::of_guests(text).unwrap().is_explicit();
         assert!(is("tag:prod") && !is("tag:prod web") && !is(" "));
     }

@@ -140,14 +140,14 @@ mod tests {
     }
 
     #[test]
-    fn every_write_is_on_one_node_at_least() {
+    fn wait_needs_at_least_one_node() {
         for wait in [Wait::Local, Wait::Majority, Wait::All, Wait::Nodes(1)] {
             assert_eq!(wait.needed(0).max(1), wait.needed(0), "{wait}");
         }
     }
 
     #[test]
-    fn a_wait_reads_back_from_its_text() {
+    fn wait_round_trips_through_string() {
         for wait in [Wait::Local, Wait::Majority, Wait::All, Wait::Nodes(7)] {
             assert_eq!(wait.to_string().parse(), Ok(wait));
         }

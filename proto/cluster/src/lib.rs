@@ -2,11 +2,11 @@
 //! for secrets, the messages between nodes, and the dialing and peer authentication policies.
 
 pub mod admission;
-pub mod bulk;
-pub mod departure;
-pub mod door;
+pub mod black_hole;
 pub mod invitation;
+pub mod leave_check;
 pub mod mesh;
+pub mod preauth;
 pub mod roster;
 pub mod secrets;
 #[cfg(test)]

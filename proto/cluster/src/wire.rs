@@ -2,14 +2,14 @@
 //! kinds, and close and reset codes.
 //!
 //! A connection between members starts with one exchange on the dialler's first stream: its
-//! [`Hello`], and the acceptor's [`Answer`]. Every later stream starts with a one-byte
+//! [`Hello`], and the acceptor's [`HelloResponse`]. Every later stream starts with a one-byte
 //! [`StreamKind`]. All of this is parsed before the peer is trusted, so every field is bounded.
 //! Unknown fields are skipped.
 
-mod detour;
+mod duplicate_identity;
 #[cfg(test)]
 mod golden;
-mod twin;
+mod relay;
 
 use std::fmt;
 
@@ -22,10 +22,10 @@ use serde_bytes::ByteBuf;
 
 use crate::roster::ADDRESSES_MAX;
 
-pub use detour::{DETOUR_PACKET_BYTES_MAX, Detour};
-pub use twin::TwinWord;
+pub use duplicate_identity::DuplicateIdentityProof;
+pub use relay::{RELAY_PACKET_BYTES_MAX, RelayMessage};
 
-use detour::DETOUR_BYTES_MAX;
+use relay::RELAY_BYTES_MAX;
 
 /// The ALPN protocol ID (RFC 7301) between members.
 pub const ALPN_MEMBER: &[u8] = b"peerage/1";
@@ -40,7 +40,7 @@ pub const WIRE_VERSION: u16 = 1;
 /// The oldest [`WIRE_VERSION`] that this node supports.
 pub const WIRE_VERSION_OLDEST: u16 = 1;
 
-/// Maximum size of an encoded [`Hello`] or [`Answer`], in bytes.
+/// Maximum size of an encoded [`Hello`] or [`HelloResponse`], in bytes.
 pub const HELLO_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum total size of the changes in a hello or refusal, in bytes.
@@ -63,11 +63,11 @@ pub const MESSAGE_BYTES_MAX: usize = 512;
 
 /// Encodes changes for a hello or refusal, giving priority to the last ones. A change that does not
 /// fit is omitted: an oversized hello would be rejected entirely, and most peers need no proof.
-pub fn proof(changes: &[SignedChange]) -> Vec<ByteBuf> {
-    let mut room = PROOF_BYTES_MAX;
+pub fn encode_proof(changes: &[SignedChange]) -> Vec<ByteBuf> {
+    let mut budget = PROOF_BYTES_MAX;
     let fits = |change: &ByteBuf| {
-        let left = room.checked_sub(change.len());
-        room = left.unwrap_or(room);
+        let left = budget.checked_sub(change.len());
+        budget = left.unwrap_or(budget);
         left.is_some()
     };
     let encoded = changes.iter().rev().map(|change| ByteBuf::from(change.bytes().to_vec()));
@@ -121,12 +121,12 @@ pub struct Hello {
     #[serde(rename = "l", default)]
     pub only_looks: bool,
     /// Another running agent with the receiver's key that the sender has seen. The receiver
-    /// responds with a [`TwinWord`] addressed to it.
+    /// responds with a [`DuplicateIdentityProof`] addressed to it.
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
-    pub beside: Option<Start>,
+    pub beside: Option<BootId>,
     /// The sender's duplicate-identity proof, addressed to the agent that the other side has seen.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
-    pub word: Option<TwinWord>,
+    pub word: Option<DuplicateIdentityProof>,
     /// The digest of the sender's replica, at most [`DIGEST_BYTES_MAX`]. Nodes with equal digests
     /// need not sync. `None` from older versions.
     #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
@@ -140,7 +140,7 @@ pub struct Hello {
 /// Identifies one run of an agent. If two agents with the same key run at once, the later one must
 /// stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Start {
+pub struct BootId {
     /// The boot counter.
     pub boot: u64,
     /// A random tie-breaker between equal boot counters.
@@ -149,8 +149,8 @@ pub struct Start {
 
 impl Hello {
     /// Returns the sender's boot ID, or `None` if its version does not send one.
-    pub fn start(&self) -> Option<Start> {
-        self.instance.map(|instance| Start { boot: self.boot, instance })
+    pub fn boot_id(&self) -> Option<BootId> {
+        self.instance.map(|instance| BootId { boot: self.boot, instance })
     }
 
     /// Encodes the hello.
@@ -169,18 +169,18 @@ impl Hello {
     }
 
     fn check(&self) -> Result<(), DecodeError> {
-        within(self.name.len(), NAME_BYTES_MAX)?;
-        within(self.machine.as_ref().map_or(0, |m| m.len()), MACHINE_BYTES_MAX)?;
-        within(self.addresses.len(), ADDRESSES_MAX)?;
-        within(self.digest.as_ref().map_or(0, String::len), DIGEST_BYTES_MAX)?;
-        within(self.version.as_ref().map_or(0, String::len), VERSION_BYTES_MAX)
+        check_len(self.name.len(), NAME_BYTES_MAX)?;
+        check_len(self.machine.as_ref().map_or(0, |m| m.len()), MACHINE_BYTES_MAX)?;
+        check_len(self.addresses.len(), ADDRESSES_MAX)?;
+        check_len(self.digest.as_ref().map_or(0, String::len), DIGEST_BYTES_MAX)?;
+        check_len(self.version.as_ref().map_or(0, String::len), VERSION_BYTES_MAX)
     }
 }
 
 /// The acceptor's response to a [`Hello`].
 #[expect(clippy::large_enum_variant, reason = "one is read for each connection, and not kept")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum HelloResponse {
     /// The connection is accepted, with the acceptor's own hello.
     #[serde(rename = "hello")]
     Hello(Hello),
@@ -189,7 +189,7 @@ pub enum Answer {
     Refusal(Refusal),
 }
 
-impl Answer {
+impl HelloResponse {
     /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
@@ -203,7 +203,9 @@ impl Answer {
         let mut answer: Self = codec::decode(bytes, HELLO_BYTES_MAX)?;
         match &mut answer {
             Self::Hello(hello) => hello.check()?,
-            Self::Refusal(refusal) => refusal.message.truncate(cut(&refusal.message).len()),
+            Self::Refusal(refusal) => {
+                refusal.message.truncate(truncate_message(&refusal.message).len())
+            }
         }
         Ok(answer)
     }
@@ -218,7 +220,7 @@ pub struct Refusal {
     /// What happened and what to do, for display. At most [`MESSAGE_BYTES_MAX`].
     #[serde(rename = "m", default)]
     pub message: String,
-    /// Proof of the cause: signed changes, such as the refused node's removal, or the [`TwinWord`]
+    /// Proof of the cause: signed changes, such as the refused node's removal, or the [`DuplicateIdentityProof`]
     /// of the other host with its key.
     #[serde(rename = "e", default)]
     pub evidence: Vec<ByteBuf>,
@@ -228,7 +230,7 @@ impl Refusal {
     /// Creates a refusal without evidence. The message is truncated to [`MESSAGE_BYTES_MAX`].
     pub fn new(code: RefusalCode, message: impl Into<String>) -> Self {
         let mut message = message.into();
-        message.truncate(cut(&message).len());
+        message.truncate(truncate_message(&message).len());
         Self { code, message, evidence: Vec::new() }
     }
 }
@@ -443,7 +445,7 @@ impl StreamKind {
             Self::Notify | Self::Challenge => 128 * 1024,
             Self::Digest => DIGEST_BYTES_MAX,
             Self::Push | Self::Sync | Self::Cut | Self::Guests => sync::FRAME_BYTES_MAX,
-            Self::Detour => DETOUR_BYTES_MAX,
+            Self::Detour => RELAY_BYTES_MAX,
             Self::Trial | Self::InviteUses | Self::Call => 4 * 1024,
 
             Self::Clock => 256,
@@ -474,12 +476,12 @@ impl ClockReading {
     }
 }
 
-fn within(found: usize, bound: usize) -> Result<(), DecodeError> {
+fn check_len(found: usize, bound: usize) -> Result<(), DecodeError> {
     if found > bound { Err(DecodeError::TooLong { found, bound }) } else { Ok(()) }
 }
 
 /// Truncates a message to [`MESSAGE_BYTES_MAX`] at a character boundary.
-pub fn cut(message: &str) -> &str {
+pub fn truncate_message(message: &str) -> &str {
     let mut end = message.len().min(MESSAGE_BYTES_MAX);
     while !message.is_char_boundary(end) {
         end -= 1;
@@ -525,11 +527,11 @@ mod tests {
                         instance,
                         machine: machine.map(|m| ByteBuf::from(m.to_vec())),
                         only_looks,
-                        beside: instance.map(|instance| Start { boot, instance }),
+                        beside: instance.map(|instance| BootId { boot, instance }),
                         word: instance.map(|instance| {
                             let (key, own) =
-                                (Keypair::from_seed([7; 32]), Start { boot, instance });
-                            TwinWord::sign(&key, own, own)
+                                (Keypair::from_seed([7; 32]), BootId { boot, instance });
+                            DuplicateIdentityProof::sign(&key, own, own)
                         }),
                         digest: boot.is_multiple_of(5).then(|| format!("{wall_ms:016x}")),
                         version: boot.is_multiple_of(7).then(|| format!("0.{wall_ms}.0")),
@@ -540,27 +542,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_hello_and_its_answers_read_back(hello in hello(), code in any::<u32>()) {
+        fn hello_and_responses_round_trip(hello in hello(), code in any::<u32>()) {
             prop_assert_eq!(&Hello::decode(&hello.encode()).unwrap(), &hello);
-            let refusal = Answer::Refusal(Refusal {
+            let refusal = HelloResponse::Refusal(Refusal {
                 code: RefusalCode::from(u64::from(code % 16)),
                 message: "no".into(),
                 evidence: hello.proof.clone(),
             });
-            for answer in [Answer::Hello(hello), refusal] {
-                prop_assert_eq!(&Answer::decode(&answer.encode()).unwrap(), &answer);
+            for answer in [HelloResponse::Hello(hello), refusal] {
+                prop_assert_eq!(&HelloResponse::decode(&answer.encode()).unwrap(), &answer);
             }
         }
 
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..2048)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..2048)) {
             let _ = Hello::decode(&bytes);
-            let _ = Answer::decode(&bytes);
+            let _ = HelloResponse::decode(&bytes);
             let _ = ClockReading::decode(&bytes);
         }
 
         #[test]
-        fn a_damaged_hello_does_no_harm(hello in hello(), at in any::<usize>(), byte in any::<u8>()) {
+        fn corrupted_hello_does_not_panic(hello in hello(), at in any::<usize>(), byte in any::<u8>()) {
             let mut bytes = hello.encode();
             let at = at % bytes.len();
             bytes[at] = byte;
@@ -568,7 +570,7 @@ mod tests {
         }
 
         #[test]
-        fn every_code_keeps_its_number(number in any::<u32>()) {
+        fn codes_round_trip(number in any::<u32>()) {
             let wide = u64::from(number);
             prop_assert_eq!(RefusalCode::from(wide).number(), number);
             prop_assert_eq!(CloseCode::from(wide).number(), number);
@@ -577,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_a_newer_version_are_skipped_and_missing_ones_filled() {
+    fn unknown_fields_are_skipped_and_missing_ones_default() {
         let newer = json!({"v": 2, "dc": [], "b": 7, "w": 9, "zz": {"new": [1, 2]}});
         let mut newer = newer.as_object().unwrap().clone();
         newer.remove("dc");
@@ -597,12 +599,12 @@ mod tests {
                 && hello.proof.is_empty()
                 && hello.name.is_empty()
         );
-        assert_eq!((hello.start(), hello.machine, hello.only_looks), (None, None, false));
+        assert_eq!((hello.boot_id(), hello.machine, hello.only_looks), (None, None, false));
         assert_eq!((hello.digest, hello.version), (None, None));
     }
 
     #[test]
-    fn what_is_over_its_bound_is_refused_or_cut() {
+    fn oversized_fields_are_rejected_or_truncated() {
         let mut hello = Hello {
             wire_version: 1,
             datacenter: DataCenterId([1; 16]),
@@ -645,7 +647,7 @@ mod tests {
     /// A compromised member must not be able to lock out a node by bloating its admission until its
     /// hellos exceed the size limit.
     #[test]
-    fn a_hello_fits_whatever_was_written_into_the_records_that_it_shows() {
+    fn hello_fits_despite_oversized_proof_changes() {
         let mut replica = Replica::new(DataCenterId([1; 16]), key(1), Limits::default());
         let mut write = |path: &str, length: usize| {
             let set = [("x".parse().unwrap(), "x".repeat(length).into())].into();
@@ -674,16 +676,16 @@ mod tests {
             boot: u64::MAX,
             wall_ms: u64::MAX,
             addresses: vec![longest.parse().unwrap(); ADDRESSES_MAX],
-            proof: proof(&changes),
+            proof: encode_proof(&changes),
             supersedes: Some(u64::MAX),
             carries: true,
             instance: Some(u64::MAX),
             machine: Some(ByteBuf::from(vec![0; MACHINE_BYTES_MAX])),
             only_looks: true,
-            beside: Some(Start { boot: u64::MAX, instance: u64::MAX }),
+            beside: Some(BootId { boot: u64::MAX, instance: u64::MAX }),
             word: Some({
-                let most = Start { boot: u64::MAX, instance: u64::MAX };
-                TwinWord::sign(&Keypair::from_seed([7; 32]), most, most)
+                let most = BootId { boot: u64::MAX, instance: u64::MAX };
+                DuplicateIdentityProof::sign(&Keypair::from_seed([7; 32]), most, most)
             }),
             digest: Some("0".repeat(DIGEST_BYTES_MAX)),
             version: Some("1".repeat(VERSION_BYTES_MAX)),
@@ -695,8 +697,8 @@ mod tests {
             evidence: hello.proof,
             ..Refusal::new(RefusalCode::Removed, "x".repeat(9999))
         };
-        let answer = Answer::Refusal(refusal);
-        assert_eq!(Answer::decode(&answer.encode()).unwrap(), answer);
+        let answer = HelloResponse::Refusal(refusal);
+        assert_eq!(HelloResponse::decode(&answer.encode()).unwrap(), answer);
     }
 
     fn key(n: u8) -> Keypair {
@@ -704,7 +706,7 @@ mod tests {
     }
 
     #[test]
-    fn every_stream_kind_has_a_byte_of_its_own() {
+    fn stream_kind_bytes_are_unique() {
         for kind in StreamKind::ALL {
             assert_eq!(StreamKind::from_byte(kind.byte()), Some(kind));
             assert!(kind.frame_bytes_max() <= sync::FRAME_BYTES_MAX);

@@ -15,10 +15,10 @@
 //! In memory a change is kept only in decoded form and is re-encoded on demand. The original bytes
 //! are also kept only if re-encoding would not reproduce them.
 
-mod glance;
+mod commit_confirm;
+mod equivocation_proof;
+mod peek;
 mod signing;
-mod testimony;
-mod trial;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ use std::{fmt, mem};
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::hash::sha256;
 use peerage_types::id::DataCenterId;
-use peerage_types::identity::{BadSignature, Keypair, SIGNATURE_LEN};
+use peerage_types::identity::{Keypair, SIGNATURE_LEN, SignatureError};
 use peerage_types::time::Hlc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::{ByteArray, ByteBuf, Bytes};
@@ -37,17 +37,17 @@ use serde_json::Value;
 
 use super::FIELDS_MAX;
 use super::commit::CommitRange;
+use super::intern::InternCache;
 use super::path::{Field, Path};
-use super::recent::Recent;
 use super::small_map::{SmallMap, SmallSet};
 use super::vector::{Dot, SEQ_MAX, Writer};
 
-pub use glance::Glance;
-pub use signing::Checked;
-pub(super) use signing::SIGNED_TOGETHER_MAX;
+pub use commit_confirm::{PendingConfirm, TRIAL_MAX};
+pub(super) use equivocation_proof::{EQUIVOCATION_FIELD, QUOTED_FIELD};
+pub use peek::UnverifiedHeader;
+pub(super) use signing::SIGNATURE_BATCH_MAX;
+pub use signing::SignatureCache;
 use signing::{Hash, PATH_BYTES_MAX, Signature};
-pub(super) use testimony::{QUOTED, TWICE};
-pub use trial::{TRIAL_MAX, Trial};
 
 /// The envelope format version. Other versions are rejected, because their signatures cannot be
 /// verified.
@@ -65,10 +65,10 @@ pub(super) const ENCODED_BYTES_MAX: usize = CHANGE_BYTES_MAX + 256;
 pub const RECORD_CHANGE_BYTES_MAX: usize = 8 * 1024;
 
 /// Maximum number of other changes that one change may reference as seen.
-pub const NAMED_MAX: usize = 16_384;
+pub const REFERENCES_MAX: usize = 16_384;
 
-/// Like [`NAMED_MAX`], for the records limited by [`RECORD_CHANGE_BYTES_MAX`].
-pub const RECORD_NAMED_MAX: usize = 64;
+/// Like [`REFERENCES_MAX`], for the records limited by [`RECORD_CHANGE_BYTES_MAX`].
+pub const RECORD_REFERENCES_MAX: usize = 64;
 
 /// Maximum MessagePack size of a value stored inline in the signed body. Larger values are
 /// detached; if one is omitted, its hash still takes 32 bytes.
@@ -77,7 +77,7 @@ pub const INLINE_BYTES_MAX: usize = 64;
 /// A reference to a large value that is stored after the body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Apart {
+pub(super) struct DetachedValue {
     /// The SHA-256 of the value's MessagePack encoding.
     hash: ByteArray<32>,
     /// Bytes saved by omitting the value; 0 if it is already omitted.
@@ -85,9 +85,9 @@ pub(super) struct Apart {
     weight: usize,
 }
 
-impl Apart {
+impl DetachedValue {
     fn of(value: &[u8]) -> Self {
-        Self { hash: hash(value), weight: weight(value.len()) }
+        Self { hash: hash(value), weight: bytes_saved_by_omitting(value.len()) }
     }
 }
 
@@ -131,7 +131,7 @@ pub struct Actor {
 
 thread_local! {
     /// Interning cache, because many changes have the same actor.
-    static ACTORS: RefCell<Recent<Arc<Actor>>> = const { RefCell::new(Recent::new()) };
+    static ACTORS: RefCell<InternCache<Arc<Actor>>> = const { RefCell::new(InternCache::new()) };
 }
 
 impl Actor {
@@ -141,10 +141,10 @@ impl Actor {
     }
 
     /// Interns the actor, so that consecutive changes share one allocation.
-    pub(super) fn shared(self) -> Arc<Self> {
+    pub(super) fn intern(self) -> Arc<Self> {
         let known = |known: &Arc<Self>| **known == self;
         let new = || Ok::<_, Infallible>(Arc::new(self.clone()));
-        let Ok(actor) = ACTORS.with_borrow_mut(|actors| actors.find_or(known, new));
+        let Ok(actor) = ACTORS.with_borrow_mut(|actors| actors.get_or_try_insert(known, new));
         actor
     }
 }
@@ -174,7 +174,7 @@ pub struct Change {
     pub set: SmallMap<Field, Value>,
     /// Hashes of the detached values, including omitted ones.
     #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
-    pub(super) apart: SmallMap<Field, Apart>,
+    pub(super) apart: SmallMap<Field, DetachedValue>,
     /// The fields that it deletes.
     #[serde(default, skip_serializing_if = "SmallSet::is_empty")]
     pub unset: SmallSet<Field>,
@@ -201,7 +201,7 @@ pub struct Change {
     pub commit: Option<CommitRange>,
     /// For a trial (confirmed commit): when the change reverts, and to which values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trial: Option<Box<Trial>>,
+    pub trial: Option<Box<PendingConfirm>>,
     /// The user who requested the change.
     #[serde(serialize_with = "plain", deserialize_with = "shared")]
     pub actor: Arc<Actor>,
@@ -212,7 +212,7 @@ fn plain<S: Serializer>(actor: &Arc<Actor>, serializer: S) -> Result<S::Ok, S::E
 }
 
 fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Actor>, D::Error> {
-    Actor::deserialize(deserializer).map(Actor::shared)
+    Actor::deserialize(deserializer).map(Actor::intern)
 }
 
 /// Returns whether a value is small enough to be stored inline in the body.
@@ -232,7 +232,7 @@ fn only_small<S: Serializer>(set: &SmallMap<Field, Value>, to: S) -> Result<S::O
 
 /// The only field of a member, invitation or cluster record that may be unset. Otherwise one member
 /// could expel another by unsetting its admission, without a visible removal.
-const PASSING_FIELD: &str = "seen";
+const UNSETTABLE_FIELD: &str = "seen";
 
 /// Returns whether changes to this document are limited by [`RECORD_CHANGE_BYTES_MAX`].
 pub(super) fn is_small_record(path: &Path) -> bool {
@@ -240,8 +240,8 @@ pub(super) fn is_small_record(path: &Path) -> bool {
 }
 
 /// Returns how many other changes a change to this document may reference.
-pub(super) fn named_max(path: &Path) -> usize {
-    if is_small_record(path) { RECORD_NAMED_MAX } else { NAMED_MAX }
+pub(super) fn max_references(path: &Path) -> usize {
+    if is_small_record(path) { RECORD_REFERENCES_MAX } else { REFERENCES_MAX }
 }
 
 impl Change {
@@ -251,19 +251,19 @@ impl Change {
     }
 
     /// Returns the fields whose values this abridged copy omits.
-    pub fn left_out(&self) -> impl Iterator<Item = &Field> {
+    pub fn omitted_fields(&self) -> impl Iterator<Item = &Field> {
         self.apart.keys().filter(|field| !self.set.contains_key(*field))
     }
 
     /// Returns the dots of all changes that this one references as seen.
-    pub(super) fn names(&self) -> impl Iterator<Item = &Dot> {
+    pub(super) fn references(&self) -> impl Iterator<Item = &Dot> {
         let removals = self.removals_seen.iter().chain(self.takes_over.iter().flatten());
         self.based_on.values().flatten().chain(removals)
     }
 
     /// Returns the fields that the change sets or unsets, including those with omitted values.
-    pub fn touched(&self) -> impl Iterator<Item = &Field> {
-        self.set.keys().chain(&self.unset).chain(self.left_out())
+    pub fn touched_fields(&self) -> impl Iterator<Item = &Field> {
+        self.set.keys().chain(&self.unset).chain(self.omitted_fields())
     }
 }
 
@@ -278,7 +278,7 @@ pub enum ChangeError {
     Body(#[from] DecodeError),
     /// The change is not signed by the node that it names as its writer.
     #[error(transparent)]
-    Signature(#[from] BadSignature),
+    Signature(#[from] SignatureError),
     /// The content is invalid, such as an impossible sequence number or time, or a value nested too
     /// deeply.
     #[error("invalid change: {0}")]
@@ -288,7 +288,7 @@ pub enum ChangeError {
 /// The signed remainder of an evicted change. It proves that the writer has written up to this
 /// sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
+pub struct SignedHead {
     /// The dot of the change.
     #[serde(rename = "d")]
     pub dot: Dot,
@@ -299,15 +299,17 @@ pub struct Tally {
     signature: Signature,
 }
 
-impl Tally {
+impl SignedHead {
     /// Returns whether the writer's signature is valid for this cluster.
     pub fn is_signed(&self, datacenter: DataCenterId) -> bool {
-        self.signature.check(datacenter, &self.dot, &self.body, &mut Checked::default()).is_ok()
+        self.signature
+            .check(datacenter, &self.dot, &self.body, &mut SignatureCache::default())
+            .is_ok()
     }
 
     /// Returns the [hash](SignedChange::hash) of the change.
     pub(super) fn hash(&self) -> ChangeHash {
-        short(&self.body)
+        truncate_hash(&self.body)
     }
 
     /// Encodes the signed head.
@@ -320,21 +322,21 @@ impl Tally {
     /// # Errors
     /// [`DecodeError`] if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode(bytes, TALLY_BYTES_MAX)
+        codec::decode(bytes, SIGNED_HEAD_BYTES_MAX)
     }
 }
 
 /// Maximum size of an encoded signed head.
-const TALLY_BYTES_MAX: usize = 512;
+const SIGNED_HEAD_BYTES_MAX: usize = 512;
 
 /// A change with a verified signature. Clones are cheap and share the content.
 ///
 /// Local changes are signed shortly after they are written, in a batch ([`sign_all`]), and always
 /// before their bytes are used.
 #[derive(Clone)]
-pub struct SignedChange(Arc<Signed>);
+pub struct SignedChange(Arc<SignedChangeInner>);
 
-struct Signed {
+struct SignedChangeInner {
     change: Change,
     /// The hash of its body.
     hash: Hash,
@@ -344,17 +346,17 @@ struct Signed {
     /// The original encoding, kept only if a newer version wrote it and it cannot be reproduced
     /// from `change`.
     bytes: Option<Arc<[u8]>>,
-    /// The change that this one quotes as equivocation evidence ([`testimony`]).
+    /// The change that this one quotes as equivocation evidence ([`equivocation_proof`]).
     quoted: Option<SignedChange>,
 }
 
 /// Batch-signs consecutive changes of one writer.
 pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
-    for together in changes.chunks(SIGNED_TOGETHER_MAX) {
-        let first = &together[0];
-        let bodies = Vec::from_iter(together.iter().map(|change| change.0.hash));
-        let signatures = Signature::of_all(key, first.datacenter, &first.dot, &bodies);
-        for (change, signature) in together.iter().zip(signatures) {
+    for batch in changes.chunks(SIGNATURE_BATCH_MAX) {
+        let first = &batch[0];
+        let bodies = Vec::from_iter(batch.iter().map(|change| change.0.hash));
+        let signatures = Signature::sign_batch(key, first.datacenter, &first.dot, &bodies);
+        for (change, signature) in batch.iter().zip(signatures) {
             let _ = change.0.signature.set(signature);
         }
     }
@@ -362,17 +364,17 @@ pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
 
 /// Re-signs this node's changes with as few signatures as possible. A change is identified by its
 /// body alone, so all nodes treat the old and new forms as the same change.
-pub(super) fn signed_anew(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
+pub(super) fn sign_again(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
     let unsigned = |SignedChange(old): &SignedChange| {
         let (change, bytes, quoted) = (old.change.clone(), old.bytes.clone(), old.quoted.clone());
         let (hash, size, signature) = (old.hash, old.size, OnceLock::new());
-        SignedChange(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
+        SignedChange(Arc::new(SignedChangeInner { change, hash, signature, size, bytes, quoted }))
     };
     let changes: Vec<SignedChange> = changes.iter().map(unsigned).collect();
     let follows = |a: &SignedChange, b: &SignedChange| {
         a.dot.writer == b.dot.writer && a.dot.seq + 1 == b.dot.seq
     };
-    changes.chunk_by(follows).for_each(|together| sign_all(together, key));
+    changes.chunk_by(follows).for_each(|batch| sign_all(batch, key));
     changes
 }
 
@@ -380,12 +382,12 @@ impl SignedChange {
     /// Wraps an unabridged change that is still to be signed with [`sign_all`].
     pub(super) fn unsigned(mut change: Change) -> Self {
         let large = change.set.iter().filter(|(_, value)| !is_small(value));
-        let apart = |value| Apart::of(&codec::encode(value));
+        let apart = |value| DetachedValue::of(&codec::encode(value));
         change.apart = large.map(|(field, value)| (field.clone(), apart(value))).collect();
         let body = codec::encode(&change);
         let (hash, size) = (body_hash(&body), size(&body, &change));
         let (signature, quoted) = (OnceLock::new(), change.read_quoted());
-        Self(Arc::new(Signed { change, hash, signature, size, bytes: None, quoted }))
+        Self(Arc::new(SignedChangeInner { change, hash, signature, size, bytes: None, quoted }))
     }
 
     /// Signs an unabridged change. `key` must belong to the writer's node.
@@ -399,23 +401,29 @@ impl SignedChange {
 
     /// Builds a change from the parts decoded from `bytes`: its envelope, detached values and body
     /// hash.
-    fn of(change: Change, envelope: Envelope, values: &[Behind], hash: Hash, bytes: &[u8]) -> Self {
+    fn from_parts(
+        change: Change,
+        envelope: Envelope,
+        values: &[DetachedBytes],
+        hash: Hash,
+        bytes: &[u8],
+    ) -> Self {
         // Fields unknown to this version count towards the size too.
         let size = size(envelope.body, &change);
-        let is_as_ours = |(field, bytes): (&Field, &Behind)| {
+        let is_as_ours = |(field, bytes): (&Field, &DetachedBytes)| {
             change
                 .set
                 .get(field)
                 .zip(*bytes)
-                .is_none_or(|(value, bytes)| codec::is_form_of(value, bytes))
+                .is_none_or(|(value, bytes)| codec::encodes_to(value, bytes))
         };
         // The remaining bytes have only one valid encoding.
-        let is_same = codec::is_form_of(&change, envelope.body)
+        let is_same = codec::encodes_to(&change, envelope.body)
             && change.apart.keys().zip(values).all(is_as_ours);
         let signature = envelope.signature.into();
         let bytes = (!is_same).then(|| bytes.into());
         let quoted = change.read_quoted();
-        Self(Arc::new(Signed { change, hash, signature, size, bytes, quoted }))
+        Self(Arc::new(SignedChangeInner { change, hash, signature, size, bytes, quoted }))
     }
 
     /// Decodes a change from an untrusted source, and verifies its signature and values.
@@ -423,25 +431,25 @@ impl SignedChange {
     /// # Errors
     /// [`ChangeError`] if the change is invalid. No input causes a panic.
     pub fn verify(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
-        Self::verify_next(&bytes, &mut Checked::default())
+        Self::verify_next(&bytes, &mut SignatureCache::default())
     }
 
     /// Like [`verify`](Self::verify), with a cache for changes that share a batch signature.
     ///
     /// # Errors
     /// [`ChangeError`] if the change is invalid. No input causes a panic.
-    pub fn verify_next(bytes: &[u8], checked: &mut Checked) -> Result<Self, ChangeError> {
-        let (envelope, values) = Envelope::of(bytes)?;
-        let (change, values) = read(envelope.body, values)?;
+    pub fn verify_next(bytes: &[u8], checked: &mut SignatureCache) -> Result<Self, ChangeError> {
+        let (envelope, values) = Envelope::split(bytes)?;
+        let (change, values) = decode_parts(envelope.body, values)?;
         let body = body_hash(envelope.body);
         envelope.signature.check(change.datacenter, &change.dot, &body, checked)?;
-        let is_other = |(said, value): (&Apart, &Behind)| {
-            value.as_ref().is_some_and(|value| said.hash != hash(value))
+        let is_other = |(detached, value): (&DetachedValue, &DetachedBytes)| {
+            value.as_ref().is_some_and(|value| detached.hash != hash(value))
         };
         if change.apart.values().zip(&values).any(is_other) {
             return Err(ChangeError::Content("a value does not match its signed hash"));
         }
-        let change = Self::of(change, envelope, &values, body, bytes);
+        let change = Self::from_parts(change, envelope, &values, body, bytes);
         change.check()?;
         Ok(change)
     }
@@ -454,24 +462,24 @@ impl SignedChange {
         let change = &**self;
         check(change)?;
         let size_max = match is_small_record(&change.path) {
-            true if change.is_testimony() => 2 * RECORD_CHANGE_BYTES_MAX,
+            true if change.is_equivocation_evidence() => 2 * RECORD_CHANGE_BYTES_MAX,
             true => RECORD_CHANGE_BYTES_MAX,
             false => CHANGE_BYTES_MAX,
         };
         if self.size_bytes() > size_max {
             return Err(ChangeError::Content("it exceeds the size limit"));
         }
-        let ends = |field: &Field| field.as_str() != PASSING_FIELD;
+        let ends = |field: &Field| field.as_str() != UNSETTABLE_FIELD;
         if is_small_record(&change.path) && (change.remove || change.unset.iter().any(ends)) {
             return Err(ChangeError::Content("it deletes a system record or one of its fields"));
         }
-        if change.names().count() > named_max(&change.path) {
+        if change.references().count() > max_references(&change.path) {
             return Err(ChangeError::Content("it references too many other changes"));
         }
         if change.set.len() > FIELDS_MAX {
             return Err(ChangeError::Content("it sets too many fields"));
         }
-        if change.is_testimony() && !change.has_true_testimony() {
+        if change.is_equivocation_evidence() && !change.has_valid_evidence() {
             return Err(ChangeError::Content("its equivocation evidence is invalid"));
         }
         Ok(())
@@ -482,24 +490,25 @@ impl SignedChange {
     ///
     /// # Errors
     /// [`ChangeError`] if the bytes cannot be decoded.
-    pub fn trust(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
-        let (envelope, values) = Envelope::of(&bytes)?;
-        let (change, values) = read(envelope.body, values)?;
+    pub fn decode_trusted(bytes: Arc<[u8]>) -> Result<Self, ChangeError> {
+        let (envelope, values) = Envelope::split(&bytes)?;
+        let (change, values) = decode_parts(envelope.body, values)?;
         let body = body_hash(envelope.body);
-        Ok(Self::of(change, envelope, &values, body, &bytes))
+        Ok(Self::from_parts(change, envelope, &values, body, &bytes))
     }
 
     /// Returns an abridged copy that omits the values of `fields`. Inline values cannot be omitted.
-    pub(super) fn without(&self, fields: &BTreeSet<Field>) -> Self {
+    pub(super) fn without_values(&self, fields: &BTreeSet<Field>) -> Self {
         let bytes = self.bytes();
-        let (envelope, values) = Envelope::of(&bytes).expect("it was read before");
-        let (_, mut values) = read(envelope.body, values).expect("it was read before");
+        let (envelope, values) = Envelope::split(&bytes).expect("it was read before");
+        let (_, mut values) = decode_parts(envelope.body, values).expect("it was read before");
         for (field, value) in self.apart.keys().zip(&mut values) {
             if fields.contains(field) {
                 *value = None;
             }
         }
-        Self::trust(envelope.with(&values).into()).expect("any of the values can be left out")
+        Self::decode_trusted(envelope.encode_with(&values).into())
+            .expect("any of the values can be left out")
     }
 
     /// Returns the change that this one quotes as equivocation evidence.
@@ -509,26 +518,26 @@ impl SignedChange {
 
     /// Returns the hash by which the writer's next change refers to this one.
     pub fn hash(&self) -> ChangeHash {
-        short(&self.0.hash)
+        truncate_hash(&self.0.hash)
     }
 
     /// Returns a 64-bit content hash. The sum of such hashes identifies a set of changes,
     /// regardless of the order of insertions and removals.
-    pub(super) fn mark(&self) -> u64 {
+    pub(super) fn fingerprint(&self) -> u64 {
         u64::from_be_bytes(*self.0.hash.first_chunk().expect("it has 32 bytes"))
     }
 
-    /// Like [`mark`](Self::mark), but salted, so that an attacker who does not know the salt cannot
+    /// Like [`fingerprint`](Self::fingerprint), but salted, so that an attacker who does not know the salt cannot
     /// construct a collision.
-    pub(super) fn salted_mark(&self, salt: u64) -> u64 {
+    pub(super) fn salted_fingerprint(&self, salt: u64) -> u64 {
         let hash = sha256(&[&salt.to_be_bytes(), &*self.hash()]);
         u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
     }
 
     /// Returns the signed head to keep when this change is evicted.
-    pub(super) fn tally(&self) -> Tally {
+    pub(super) fn signed_head(&self) -> SignedHead {
         let signature = self.signature().clone();
-        Tally { dot: self.dot, body: ByteArray::new(self.0.hash), signature }
+        SignedHead { dot: self.dot, body: ByteArray::new(self.0.hash), signature }
     }
 
     fn signature(&self) -> &Signature {
@@ -536,12 +545,12 @@ impl SignedChange {
     }
 
     /// Returns whether both are the same change, even if one is abridged.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(super) fn is_same_change(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.dot == other.dot && self.hash() == other.hash()
     }
 
     /// Returns the bytes saved by omitting a field's value, or 0 if it cannot be omitted.
-    pub fn weight(&self, field: &Field) -> usize {
+    pub fn omittable_bytes(&self, field: &Field) -> usize {
         self.apart.get(field).map_or(0, |apart| apart.weight)
     }
 
@@ -563,7 +572,7 @@ impl SignedChange {
         }
         let mut bytes = Vec::with_capacity(self.size_bytes() + PATH_BYTES_MAX);
         let body = |bytes: &mut Vec<u8>| codec::append(bytes, &self.0.change);
-        append(&mut bytes, self.signature(), body, &values_behind(self));
+        append(&mut bytes, self.signature(), body, &encode_detached_values(self));
         bytes
     }
 
@@ -590,8 +599,8 @@ fn size(body: &[u8], change: &Change) -> u32 {
 const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
 /// Encodes the detached values, in the order of `apart`.
-fn values_behind(change: &Change) -> Vec<Option<ByteBuf>> {
-    let value = |(field, apart): (&Field, &Apart)| {
+fn encode_detached_values(change: &Change) -> Vec<Option<ByteBuf>> {
+    let value = |(field, apart): (&Field, &DetachedValue)| {
         let mut bytes = Vec::with_capacity(apart.weight + 1);
         codec::append(&mut bytes, change.set.get(field)?);
         Some(bytes.into())
@@ -614,7 +623,7 @@ impl fmt::Debug for SignedChange {
 }
 
 /// The MessagePack encoding of a detached value; `None` if it is omitted.
-type Behind<'b> = Option<&'b Bytes>;
+type DetachedBytes<'b> = Option<&'b Bytes>;
 
 /// The parts of an encoded change that precede the detached values.
 struct Envelope<'a> {
@@ -624,7 +633,7 @@ struct Envelope<'a> {
 
 impl<'a> Envelope<'a> {
     /// Splits an encoded change into the envelope and the detached values.
-    fn of(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
+    fn split(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), ChangeError> {
         let parts = || {
             let (&VERSION, rest) = bytes.split_first()? else { return None };
             let (signature, rest) = Signature::split(rest)?;
@@ -637,7 +646,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Encodes this envelope followed by `values`.
-    fn with(&self, values: &[Behind]) -> Vec<u8> {
+    fn encode_with(&self, values: &[DetachedBytes]) -> Vec<u8> {
         let mut bytes = Vec::new();
         append(&mut bytes, &self.signature, |bytes| bytes.extend_from_slice(self.body), values);
         bytes
@@ -665,18 +674,23 @@ fn append(
 
 /// Decodes the body and the detached values. Returns the change and the encoding of each value, in
 /// the order of `apart`.
-fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), ChangeError> {
+fn decode_parts<'b>(
+    body: &[u8],
+    detached: &'b [u8],
+) -> Result<(Change, Vec<DetachedBytes<'b>>), ChangeError> {
     let mut change = codec::decode::<Change>(body, CHANGE_BYTES_MAX)?;
-    let values: Vec<Behind> = match behind {
+    let values: Vec<DetachedBytes> = match detached {
         [] => Vec::new(),
-        behind => codec::decode(behind, CHANGE_BYTES_MAX)?,
+        detached => codec::decode(detached, CHANGE_BYTES_MAX)?,
     };
     if values.len() != change.apart.len() {
-        return Err(ChangeError::Content("the number of values does not match the number of hashes"));
+        return Err(ChangeError::Content(
+            "the number of values does not match the number of hashes",
+        ));
     }
     // With a non-canonical encoding, omitting a value could make the change larger.
-    if values.is_empty() != behind.is_empty()
-        || !values.is_empty() && !codec::is_form_of(&values, behind)
+    if values.is_empty() != detached.is_empty()
+        || !values.is_empty() && !codec::encodes_to(&values, detached)
     {
         return Err(ChangeError::Content("its values are not canonically encoded"));
     }
@@ -687,7 +701,7 @@ fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), 
     set.extend(mem::take(&mut change.set));
     for ((field, apart), value) in change.apart.iter_mut().zip(&values) {
         if let Some(value) = value {
-            apart.weight = weight(value.len());
+            apart.weight = bytes_saved_by_omitting(value.len());
             set.push((field.clone(), codec::decode(value, CHANGE_BYTES_MAX)?));
         }
     }
@@ -698,16 +712,18 @@ fn read<'b>(body: &[u8], behind: &'b [u8]) -> Result<(Change, Vec<Behind<'b>>), 
 
 /// Checks that the content of a change is well-formed.
 fn check(change: &Change) -> Result<(), ChangeError> {
-    if !saw_what_it_could(change) {
+    if !has_valid_context(change) {
         return Err(ChangeError::Content("its causal context is invalid"));
     }
     if change.dot.seq == 0 || change.dot.seq > SEQ_MAX {
         return Err(ChangeError::Content("its sequence number is out of range"));
     }
     if change.before.is_some() != (change.dot.seq > 1) {
-        return Err(ChangeError::Content("its hash of the previous change is missing or unexpected"));
+        return Err(ChangeError::Content(
+            "its hash of the previous change is missing or unexpected",
+        ));
     }
-    if change.commit.is_some_and(|commit| !commit.fits(change.dot.seq)) {
+    if change.commit.is_some_and(|commit| !commit.is_valid_for(change.dot.seq)) {
         return Err(ChangeError::Content("its commit range is invalid"));
     }
     if change.at.wall_ms() > WALL_MS_MAX {
@@ -716,7 +732,7 @@ fn check(change: &Change) -> Result<(), ChangeError> {
     if change.set.values().any(|value| codec::json_depth(value) > codec::JSON_DEPTH_MAX) {
         return Err(ChangeError::Content("a value is nested too deeply"));
     }
-    match change.trial.as_ref().and_then(|trial| trial.fault(change)) {
+    match change.trial.as_ref().and_then(|trial| trial.validation_error(change)) {
         Some(fault) => Err(ChangeError::Content(fault)),
         None => Ok(()),
     }
@@ -724,7 +740,7 @@ fn check(change: &Change) -> Result<(), ChangeError> {
 
 /// Returns whether the causal context is valid: it covers only touched fields, references only
 /// earlier changes of its own writer, and lists each writer once, in sorted order.
-fn saw_what_it_could(change: &Change) -> bool {
+fn has_valid_context(change: &Change) -> bool {
     let before = |dot: &Dot| dot.writer != change.dot.writer || dot.seq < change.dot.seq;
     let touches = |field: &Field| {
         let sets = change.set.contains_key(field) || change.apart.contains_key(field);
@@ -746,7 +762,7 @@ fn body_hash(body: &[u8]) -> Hash {
     sha256(&[&[0], body])
 }
 
-fn short(hash: &Hash) -> ChangeHash {
+fn truncate_hash(hash: &Hash) -> ChangeHash {
     ByteArray::new(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
 }
 
@@ -756,7 +772,7 @@ fn hash(value: &[u8]) -> ByteArray<32> {
 
 /// Returns the bytes saved by omitting a value of this length: the value and its header, minus one
 /// byte for the nil that replaces them. See "bin format family" in the MessagePack specification.
-fn weight(length: usize) -> usize {
+fn bytes_saved_by_omitting(length: usize) -> usize {
     let head = match length {
         0..0x100 => 2,
         0x100..0x1_0000 => 3,
@@ -798,7 +814,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_reads_back_and_any_altered_byte_shows() {
+    fn change_round_trips_and_detects_tampering() {
         let key = Keypair::from_seed([1; 32]);
         let signed = SignedChange::sign(sample(&key), &key);
         let read = SignedChange::verify(signed.bytes()).unwrap();
@@ -812,7 +828,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_of_a_newer_version_is_signed_kept_and_passed_on() {
+    fn unknown_fields_are_preserved() {
         #[derive(Serialize)]
         struct Newer {
             #[serde(flatten)]
@@ -824,9 +840,9 @@ mod tests {
         change.set = change.set.into_iter().filter(|(_, value)| value.is_object()).collect();
         let body = codec::encode(&Newer { change: change.clone(), colour: "blue" });
         let hashes = [body_hash(&body)];
-        let mut signature = Signature::of_all(&key, change.datacenter, &change.dot, &hashes);
+        let mut signature = Signature::sign_batch(&key, change.datacenter, &change.dot, &hashes);
         let signature = signature.pop().unwrap();
-        let bytes: Arc<[u8]> = Envelope { signature, body: &body }.with(&[]).into();
+        let bytes: Arc<[u8]> = Envelope { signature, body: &body }.encode_with(&[]).into();
         let read = SignedChange::verify(bytes.clone()).unwrap();
         assert_eq!(*read, change);
         assert_eq!(read.bytes(), bytes);
@@ -839,7 +855,7 @@ mod tests {
 
     /// The golden file holds two changes that were signed together, one per line, as hex.
     #[test]
-    fn golden_changes_read_and_are_what_we_still_write() {
+    fn encoding_matches_golden_file() {
         let key = Keypair::from_seed([1; 32]);
         let first = SignedChange::unsigned(sample(&key));
         let named = Dot { writer: Writer { node: NodeId([2; 32]), incarnation: 6 }, seq: 4 };
@@ -869,7 +885,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_writer_says_is_refused_though_it_is_signed() {
+    fn signed_but_malformed_change_is_rejected() {
         let key = Keypair::from_seed([1; 32]);
         let mut late = sample(&key);
         late.at = Hlc(u64::MAX);
@@ -886,26 +902,26 @@ mod tests {
     }
 
     #[test]
-    fn a_change_without_a_large_value_is_still_signed_by_its_writer() {
+    fn abridged_change_still_verifies() {
         let key = Keypair::from_seed([1; 32]);
         let whole = SignedChange::sign(sample(&key), &key);
         let (small, large): (Field, Field) = ("server".parse().unwrap(), "export".parse().unwrap());
-        let weight = whole.weight(&large);
-        assert!(weight > 100 && whole.weight(&small) == 0);
-        let abridged = whole.without(&[small.clone(), large.clone()].into());
+        let weight = whole.omittable_bytes(&large);
+        assert!(weight > 100 && whole.omittable_bytes(&small) == 0);
+        let abridged = whole.without_values(&[small.clone(), large.clone()].into());
         assert_eq!(abridged.bytes().len() + weight, whole.bytes().len());
-        assert_eq!(abridged.weight(&large), 0);
+        assert_eq!(abridged.omittable_bytes(&large), 0);
         let read = SignedChange::verify(abridged.bytes()).unwrap();
         assert_eq!(*read, *abridged);
         assert!(read.set.contains_key(&small), "a small value stays");
-        assert_eq!(read.left_out().collect::<Vec<_>>(), [&large]);
-        assert_eq!(read.touched().count(), whole.touched().count());
-        let again = abridged.without(&[large].into());
+        assert_eq!(read.omitted_fields().collect::<Vec<_>>(), [&large]);
+        assert_eq!(read.touched_fields().count(), whole.touched_fields().count());
+        let again = abridged.without_values(&[large].into());
         assert_eq!(again.bytes(), abridged.bytes());
     }
 
     #[test]
-    fn the_size_is_that_of_the_bytes_however_many_values_there_are() {
+    fn size_bytes_matches_encoded_length() {
         let key = Keypair::from_seed([1; 32]);
         for (count, length) in [(0, 0), (1, 70), (15, 300), (16, 70), (40, 20_000)] {
             let mut change = sample(&key);
@@ -914,27 +930,27 @@ mod tests {
             let whole = SignedChange::sign(change, &key);
             assert_eq!(whole.size_bytes(), whole.bytes().len(), "{count}");
             let some = whole.apart.keys().take(3).cloned().collect();
-            let abridged = whole.without(&some);
+            let abridged = whole.without_values(&some);
             assert_eq!(abridged.size_bytes(), abridged.bytes().len(), "{count}");
         }
     }
 
     #[test]
-    fn values_that_their_writer_did_not_sign_are_refused() {
+    fn unsigned_values_are_rejected() {
         let key = Keypair::from_seed([1; 32]);
         let whole = SignedChange::sign(sample(&key), &key);
         let bytes = whole.bytes();
-        let (envelope, _) = Envelope::of(&bytes).unwrap();
+        let (envelope, _) = Envelope::split(&bytes).unwrap();
         let other = codec::encode(&json!("other"));
         for values in [vec![Some(Bytes::new(&other))], vec![], vec![None, None]] {
-            let bytes = envelope.with(&values).into();
+            let bytes = envelope.encode_with(&values).into();
             assert!(matches!(SignedChange::verify(bytes), Err(ChangeError::Content(_))));
         }
     }
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
+        fn arbitrary_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
             prop_assert!(SignedChange::verify(bytes.into()).is_err());
         }
     }

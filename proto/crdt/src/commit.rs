@@ -23,7 +23,7 @@ pub const COMMIT_BYTES_MAX: usize = 48 * 1024 * 1024;
 pub const HOLD_MAX: Duration = Duration::from_secs(60);
 
 /// Upper limit on that wait, measured from the arrival of the commit's first change.
-pub(super) const HOLD_ALL_MAX: Duration = Duration::from_secs(600);
+pub(super) const HOLD_TOTAL_MAX: Duration = Duration::from_secs(600);
 
 /// The inclusive range of a writer's sequence numbers that form one commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl CommitRange {
     }
 
     /// Returns whether the range is valid and contains `seq`.
-    pub(super) fn fits(&self, seq: u64) -> bool {
+    pub(super) fn is_valid_for(&self, seq: u64) -> bool {
         let Self { first, last } = *self;
         first > 0
             && first < last
@@ -67,38 +67,38 @@ impl From<CommitRange> for (u64, u64) {
 /// Changes held back until their commit is complete, by writer and by the commit's last sequence
 /// number.
 #[derive(Debug, Default)]
-pub(super) struct Held(BTreeMap<Writer, BTreeMap<u64, Waiting>>);
+pub(super) struct HoldbackQueue(BTreeMap<Writer, BTreeMap<u64, PartialCommit>>);
 
 /// The changes of one commit that have arrived so far.
 #[derive(Debug)]
-struct Waiting {
+struct PartialCommit {
     /// Monotonic arrival time of the first change.
     first: Duration,
     /// Monotonic arrival time of the most recent change.
-    since: Duration,
+    latest: Duration,
     seqs: BTreeSet<u64>,
 }
 
-impl Waiting {
+impl PartialCommit {
     /// Returns the monotonic time at which these changes become overdue.
-    fn due(&self) -> Duration {
-        (self.since + HOLD_MAX).min(self.first + HOLD_ALL_MAX)
+    fn deadline(&self) -> Duration {
+        (self.latest + HOLD_MAX).min(self.first + HOLD_TOTAL_MAX)
     }
 }
 
-impl Held {
+impl HoldbackQueue {
     /// Holds back a change of the commit that ends at sequence number `last`.
     pub(super) fn hold(&mut self, dot: Dot, last: u64, now: Duration) {
         let commits = self.0.entry(dot.writer).or_default();
-        let new = || Waiting { first: now, since: now, seqs: BTreeSet::new() };
+        let new = || PartialCommit { first: now, latest: now, seqs: BTreeSet::new() };
         let waiting = commits.entry(last).or_insert_with(new);
-        waiting.since = now;
+        waiting.latest = now;
         waiting.seqs.insert(dot.seq);
     }
 
     /// Releases the changes whose commits are complete, given that all of the writer's changes up
     /// to `seen` have arrived.
-    pub(super) fn complete(&mut self, writer: Writer, seen: u64) -> Vec<Dot> {
+    pub(super) fn take_completed(&mut self, writer: Writer, seen: u64) -> Vec<Dot> {
         let Some(commits) = self.0.get_mut(&writer) else { return Vec::new() };
         let mut complete = Vec::new();
         while let Some(first) = commits.first_entry().filter(|first| *first.key() <= seen) {
@@ -117,17 +117,17 @@ impl Held {
     }
 
     /// Returns whether a change is held back.
-    pub(super) fn holds(&self, dot: &Dot) -> bool {
+    pub(super) fn contains(&self, dot: &Dot) -> bool {
         let commits = self.0.get(&dot.writer);
         commits.is_some_and(|c| c.values().any(|waiting| waiting.seqs.contains(&dot.seq)))
     }
 
     /// Releases the changes that have waited too long.
-    pub(super) fn overdue(&mut self, now: Duration) -> Vec<Dot> {
+    pub(super) fn take_overdue(&mut self, now: Duration) -> Vec<Dot> {
         let mut overdue = Vec::new();
         for (writer, commits) in &mut self.0 {
             commits.retain(|_, waiting| {
-                let waits = now < waiting.due();
+                let waits = now < waiting.deadline();
                 if !waits {
                     let seqs = waiting.seqs.iter();
                     overdue.extend(seqs.map(|seq| Dot { writer: *writer, seq: *seq }));
@@ -140,9 +140,9 @@ impl Held {
     }
 
     /// Returns the earliest monotonic deadline, or `None` if no change is held back.
-    pub(super) fn due(&self) -> Option<Duration> {
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
         let waiting = self.0.values().flat_map(BTreeMap::values);
-        waiting.map(Waiting::due).min()
+        waiting.map(PartialCommit::deadline).min()
     }
 }
 
@@ -161,8 +161,8 @@ mod tests {
     }
 
     #[test]
-    fn a_range_says_what_a_writer_can_have_written() {
-        let fits = |first, last, seq| CommitRange { first, last }.fits(seq);
+    fn commit_range_is_validated() {
+        let fits = |first, last, seq| CommitRange { first, last }.is_valid_for(seq);
         assert!(fits(1, 2, 1) && fits(1, 2, 2) && fits(7, 9, 8));
         assert!(!fits(1, 2, 3) && !fits(2, 3, 1), "it is not of its own commit");
         assert!(!fits(0, 1, 1) && !fits(1, 1, 1) && !fits(3, 2, 2) && !fits(1, SEQ_MAX + 1, 1));
@@ -173,33 +173,33 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_held_until_the_last_of_their_commit_is_covered() {
-        let (mut held, at) = (Held::default(), Duration::from_secs);
+    fn changes_are_held_until_commit_is_complete() {
+        let (mut held, at) = (HoldbackQueue::default(), Duration::from_secs);
         held.hold(dot(5), 6, at(0));
         held.hold(dot(2), 3, at(1));
         held.hold(dot(3), 3, at(1));
-        assert_eq!(seqs(&held.complete(dot(1).writer, 2)), [0; 0]);
-        assert_eq!(seqs(&held.complete(dot(1).writer, 5)), [2, 3]);
-        assert_eq!(seqs(&held.complete(dot(1).writer, 6)), [5]);
-        assert_eq!(held.due(), None);
+        assert_eq!(seqs(&held.take_completed(dot(1).writer, 2)), [0; 0]);
+        assert_eq!(seqs(&held.take_completed(dot(1).writer, 5)), [2, 3]);
+        assert_eq!(seqs(&held.take_completed(dot(1).writer, 6)), [5]);
+        assert_eq!(held.next_deadline(), None);
     }
 
     #[test]
-    fn what_comes_while_others_wait_makes_them_wait_anew() {
-        let mut held = Held::default();
+    fn new_arrival_extends_the_hold_up_to_a_limit() {
+        let mut held = HoldbackQueue::default();
         held.hold(dot(1), 3, Duration::ZERO);
         held.hold(dot(2), 3, HOLD_MAX / 2);
-        assert_eq!(held.due(), Some(HOLD_MAX + HOLD_MAX / 2));
-        assert!(held.overdue(HOLD_MAX).is_empty());
-        assert_eq!(seqs(&held.overdue(HOLD_MAX + HOLD_MAX / 2)), [1, 2]);
-        assert_eq!(held.due(), None);
+        assert_eq!(held.next_deadline(), Some(HOLD_MAX + HOLD_MAX / 2));
+        assert!(held.take_overdue(HOLD_MAX).is_empty());
+        assert_eq!(seqs(&held.take_overdue(HOLD_MAX + HOLD_MAX / 2)), [1, 2]);
+        assert_eq!(held.next_deadline(), None);
         // New arrivals cannot extend the wait indefinitely.
         let every = HOLD_MAX * 59 / 60;
-        let times = (0..).map(|n| every * n).take_while(|at| *at < HOLD_ALL_MAX);
+        let times = (0..).map(|n| every * n).take_while(|at| *at < HOLD_TOTAL_MAX);
         for (seq, at) in (1..).zip(times) {
-            assert!(held.overdue(at).is_empty());
+            assert!(held.take_overdue(at).is_empty());
             held.hold(dot(seq), 1000, at);
         }
-        assert!(seqs(&held.overdue(HOLD_ALL_MAX)).len() > 5);
+        assert!(seqs(&held.take_overdue(HOLD_TOTAL_MAX)).len() > 5);
     }
 }

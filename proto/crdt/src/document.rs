@@ -14,9 +14,9 @@
 //! so intermediate changes can be evicted without causing false conflicts on a node that lags or
 //! restarts.
 
-mod settled;
-mod trying;
-mod undoing;
+mod commit_confirm;
+mod stable;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -24,22 +24,24 @@ use std::mem;
 use peerage_types::codec::json_bytes;
 use serde_json::Value;
 
-use super::change::{Change, NAMED_MAX, QUOTED, SignedChange, Stamp, TWICE};
+use super::change::{
+    Change, EQUIVOCATION_FIELD, QUOTED_FIELD, REFERENCES_MAX, SignedChange, Stamp,
+};
 use super::path::{Field, Path};
-use super::register::{Extent, Kept, Part, RareRegister, Register};
+use super::register::{ContextScope, LazyRegister, Register, RegisterKind, TrackedChange};
 use super::sizes::{Role, Sizes};
 use super::small_map::SmallMap;
 use super::vector::{Dot, Writer, digest};
 
-pub use trying::{Trials, Tried};
-pub use undoing::Undoing;
+pub use commit_confirm::{ActiveTrial, TrialMode};
+pub use undo::UndoPlan;
 
 /// Maximum number of fields whose siblings a removal references, if it cannot reference all.
-const FIELDS_NAMED_MAX: usize = NAMED_MAX / 2;
+const REMOVAL_FIELDS_MAX: usize = REFERENCES_MAX / 2;
 
 /// How writes to one field are merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Law {
+enum MergePolicy {
     /// The later stamp wins. An earlier concurrent write remains as a conflict.
     LastWriterWins,
     /// Write-once: no change can overwrite or unset the field. Every change that sets it is kept,
@@ -51,21 +53,21 @@ enum Law {
 pub(super) const ENDING_FIELDS: [&str; 2] = ["removed", "revoked"];
 
 /// The other terminal fields of a member record.
-const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED, TWICE];
+const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED_FIELD, EQUIVOCATION_FIELD];
 
 /// Returns whether a field of this document is terminal (write-once).
 pub(super) fn is_terminal(path: &Path, field: &Field) -> bool {
     path.is_reserved() && ENDING_FIELDS.contains(&field.as_str())
-        || path.is_of_member() && MEMBER_FIELDS.contains(&field.as_str())
+        || path.is_member_record() && MEMBER_FIELDS.contains(&field.as_str())
 }
 
-fn law(path: &Path, field: &Field) -> Law {
-    if is_terminal(path, field) { Law::Terminal } else { Law::LastWriterWins }
+fn merge_policy(path: &Path, field: &Field) -> MergePolicy {
+    if is_terminal(path, field) { MergePolicy::Terminal } else { MergePolicy::LastWriterWins }
 }
 
 /// One side of a conflict: a change and its value for the field.
 #[derive(Debug, Clone)]
-pub struct Side {
+pub struct ConflictSide {
     /// The whole change, since the value may only make sense together with its other fields.
     pub change: SignedChange,
     /// The value that the change sets; `None` if it deletes the field.
@@ -78,22 +80,22 @@ pub struct Conflict {
     /// The field.
     pub field: Field,
     /// The side that provides the current value on all nodes.
-    pub winner: Side,
+    pub winner: ConflictSide,
     /// The other sides, newest first.
-    pub losers: Vec<Side>,
+    pub losers: Vec<ConflictSide>,
 }
 
 /// History that can be evicted to free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Yield {
+pub(super) enum Evictable {
     /// A fully superseded change.
     Whole(Stamp, Dot),
     /// The superseded values of a partly superseded change.
     Part(Stamp, Dot),
 }
 
-impl Yield {
-    fn of(kept: &Kept) -> Option<Self> {
+impl Evictable {
+    fn of(kept: &TrackedChange) -> Option<Self> {
         let (stamp, dot) = (kept.change.stamp(), kept.change.dot);
         match kept.role() {
             Role::History => Some(Self::Whole(stamp, dot)),
@@ -107,29 +109,29 @@ impl Yield {
 pub struct Document {
     fields: SmallMap<Field, Register>,
     /// Removals that no other change has seen. They conflict with any live field.
-    removals: RareRegister,
+    removals: LazyRegister,
     /// Removals that no other removal has replaced. They are the only record of what they
     /// superseded, whatever was written since, and they hide concurrent writes that are not newer.
-    tombs: RareRegister,
+    tombstones: LazyRegister,
     /// All stored changes, in stamp order.
-    history: SmallMap<Stamp, Kept>,
+    history: SmallMap<Stamp, TrackedChange>,
     /// The stamps of the fully superseded changes in `history`.
     superseded: SmallMap<Stamp, ()>,
     /// Storage used by the changes. Invariant: equals the sum over `history`.
     sizes: Sizes,
-    /// The basis of the [`tag`](Self::tag): the sum of [`SignedChange::mark`] over the changes that
+    /// The basis of the [`tag`](Self::tag): the sum of [`SignedChange::fingerprint`] over the changes that
     /// are not fully superseded.
     tag: u64,
     /// The fields that have a conflict.
     contested: SmallMap<Field, ()>,
     /// Whether any register may reference changes that have not arrived.
-    has_doubts: bool,
+    has_unresolved: bool,
     /// Whether any change to this document has ever been a trial.
     has_trials: bool,
     /// Number of live fields.
-    shown: u32,
+    live_fields: u32,
     /// JSON size of the live fields, including their names.
-    shown_bytes: usize,
+    live_json_bytes: usize,
 }
 
 impl Document {
@@ -141,110 +143,113 @@ impl Document {
         &mut self,
         change: SignedChange,
         known: &dyn Fn(&Writer) -> u64,
-    ) -> Vec<Yield> {
-        let (yields, is_removal) = self.take_in(change.clone(), known);
+    ) -> Vec<Evictable> {
+        let (evictable, is_removal) = self.merge_without_refresh(change.clone(), known);
         if is_removal {
-            self.look_at_all();
+            self.refresh_all_fields();
         } else {
             let fields = change.set.keys().chain(&change.unset).chain(change.based_on.keys());
             let mut fields = Vec::from_iter(fields);
             fields.sort_unstable();
             fields.dedup();
-            fields.into_iter().for_each(|field| self.look_at(field));
+            fields.into_iter().for_each(|field| self.refresh_field(field));
         }
-        yields
+        evictable
     }
 
-    /// Like [`merge`](Self::merge), for bulk loading: call [`look_at_all`](Self::look_at_all) after
+    /// Like [`merge`](Self::merge), for bulk loading: call [`refresh_all_fields`](Self::refresh_all_fields) after
     /// the last change. Also returns whether the set of removals changed, which can affect every
     /// field.
-    pub(super) fn take_in(
+    pub(super) fn merge_without_refresh(
         &mut self,
         change: SignedChange,
         known: &dyn Fn(&Writer) -> u64,
-    ) -> (Vec<Yield>, bool) {
+    ) -> (Vec<Evictable>, bool) {
         let stamp = change.stamp();
-        self.keep(change.clone());
-        self.has_doubts |= change.names().any(|dot| known(&dot.writer) < dot.seq);
+        self.add_to_history(change.clone());
+        self.has_unresolved |= change.references().any(|dot| known(&dot.writer) < dot.seq);
         let mut touched = vec![stamp];
         for field in change.set.keys().chain(&change.unset) {
-            if law(&change.path, field) == Law::Terminal {
+            if merge_policy(&change.path, field) == MergePolicy::Terminal {
                 self.merge_terminal(field, &change);
-            } else if self.fields.entry(field).insert(&change, Part::Field(field)) {
-                self.hold(stamp, Some(field));
+            } else if self.fields.entry(field).insert(&change, RegisterKind::Field(field)) {
+                self.acquire_sibling(stamp, Some(field));
             }
         }
         for (field, seen) in &change.based_on {
-            if law(&change.path, field) == Law::LastWriterWins {
-                let part = Part::Field(field);
+            if merge_policy(&change.path, field) == MergePolicy::LastWriterWins {
+                let part = RegisterKind::Field(field);
                 let gone = self.fields.entry(field).supersede(&change, seen, part, known);
-                self.let_go(gone, Some(field), &mut touched);
+                self.release_siblings(gone, Some(field), &mut touched);
             }
         }
         if change.remove {
             let held = [
-                self.removals.insert(&change, Part::Removals),
-                self.tombs.insert(&change, Part::Tombs),
+                self.removals.insert(&change, RegisterKind::Removals),
+                self.tombstones.insert(&change, RegisterKind::Tombstones),
             ];
-            held.into_iter().filter(|held| *held).for_each(|_| self.hold(stamp, None));
+            held.into_iter().filter(|held| *held).for_each(|_| self.acquire_sibling(stamp, None));
             let over = change.takes_over.as_ref().unwrap_or(&change.removals_seen);
-            let gone = self.tombs.supersede(&change, over, Part::Tombs, known);
-            self.let_go(gone, None, &mut touched);
+            let gone = self.tombstones.supersede(&change, over, RegisterKind::Tombstones, known);
+            self.release_siblings(gone, None, &mut touched);
         }
         let gone = match &change.removals_seen[..] {
             [] => Vec::new(),
-            seen => self.removals.supersede(&change, seen, Part::Removals, known),
+            seen => self.removals.supersede(&change, seen, RegisterKind::Removals, known),
         };
         let is_removal = change.remove || !gone.is_empty();
-        self.let_go(gone, None, &mut touched);
+        self.release_siblings(gone, None, &mut touched);
         touched.sort_unstable();
         touched.dedup();
         let kept = touched.iter().filter_map(|stamp| self.history.get(stamp));
-        (kept.filter_map(Yield::of).collect(), is_removal)
+        (kept.filter_map(Evictable::of).collect(), is_removal)
     }
 
     /// Returns whether a change references others that have not arrived.
-    pub(super) fn has_doubts(&self) -> bool {
-        self.has_doubts
+    pub(super) fn has_unresolved_references(&self) -> bool {
+        self.has_unresolved
     }
 
     /// Returns whether a change references changes of `writer` that have not arrived.
-    pub(super) fn doubts(&self, writer: &Writer) -> bool {
-        let registers = || self.fields.values().chain([&*self.removals, &*self.tombs]);
-        self.has_doubts && registers().any(|register| register.doubts(writer))
+    pub(super) fn has_unresolved_references_to(&self, writer: &Writer) -> bool {
+        let registers = || self.fields.values().chain([&*self.removals, &*self.tombstones]);
+        self.has_unresolved
+            && registers().any(|register| register.has_unresolved_references_to(writer))
     }
 
     /// Accepts the references to each writer up to the sequence number to which all of its changes
     /// have arrived.
-    pub(super) fn settle_doubts(&mut self, known: &dyn Fn(&Writer) -> u64) {
-        if !mem::take(&mut self.has_doubts) {
+    pub(super) fn resolve_references(&mut self, known: &dyn Fn(&Writer) -> u64) {
+        if !mem::take(&mut self.has_unresolved) {
             return;
         }
         let fields = self.fields.iter_mut().map(|(_, register)| register);
-        let removals = [&mut self.removals, &mut self.tombs].into_iter();
-        let removals =
-            removals.filter(|register| register.has_doubts()).map(|register| &mut **register);
+        let removals = [&mut self.removals, &mut self.tombstones].into_iter();
+        let removals = removals
+            .filter(|register| register.has_unresolved_references())
+            .map(|register| &mut **register);
         for register in fields.chain(removals) {
-            register.settle_doubts(known);
-            self.has_doubts |= register.has_doubts();
+            register.resolve_references(known);
+            self.has_unresolved |= register.has_unresolved_references();
         }
     }
 
     /// Recomputes the cached state of all fields.
-    pub(super) fn look_at_all(&mut self) {
+    pub(super) fn refresh_all_fields(&mut self) {
         let fields: Vec<Field> = self.fields.keys().cloned().collect();
-        fields.iter().for_each(|field| self.look_at(field));
+        fields.iter().for_each(|field| self.refresh_field(field));
     }
 
     /// Recomputes a field's cached size and conflict state.
-    fn look_at(&mut self, field: &Field) {
+    fn refresh_field(&mut self, field: &Field) {
         let is_contested =
             self.fields.get(field).is_some_and(|register| self.conflict(field, register).is_some());
-        let bytes = self.shown(field).map_or(0, |(value, _)| shown_bytes(field, value));
+        let bytes =
+            self.value_and_change(field).map_or(0, |(value, _)| field_json_bytes(field, value));
         let Some(register) = self.fields.get_mut(field) else { return };
-        let before = mem::replace(&mut register.shown_bytes, bytes);
-        self.shown = self.shown + u32::from(bytes > 0) - u32::from(before > 0);
-        self.shown_bytes = self.shown_bytes + bytes as usize - before as usize;
+        let before = mem::replace(&mut register.json_bytes, bytes);
+        self.live_fields = self.live_fields + u32::from(bytes > 0) - u32::from(before > 0);
+        self.live_json_bytes = self.live_json_bytes + bytes as usize - before as usize;
         if is_contested {
             self.contested.insert(field.clone(), ());
         } else {
@@ -254,24 +259,24 @@ impl Document {
 
     /// Returns whether all values that `change` omits are already superseded. Otherwise the change
     /// must not be merged, because that would lose a live value.
-    pub(super) fn has_superseded_what_is_left_out_of(&self, change: &SignedChange) -> bool {
+    pub(super) fn supersedes_omitted_values(&self, change: &SignedChange) -> bool {
         let seen = |field| {
             let register = self.fields.get(field);
-            register.is_some_and(|register| register.has_seen(change, Part::Field(field)))
+            register.is_some_and(|register| register.has_seen(change, RegisterKind::Field(field)))
         };
-        change.left_out().all(seen)
+        change.omitted_fields().all(seen)
     }
 
     fn merge_terminal(&mut self, field: &Field, change: &SignedChange) {
         if change.set.contains_key(field) && self.fields.entry(field).insert_terminal(change) {
-            self.hold(change.stamp(), Some(field));
+            self.acquire_sibling(change.stamp(), Some(field));
         }
     }
 
     /// Adds a change to the history, before it becomes a sibling in any register.
-    fn keep(&mut self, change: SignedChange) {
+    fn add_to_history(&mut self, change: SignedChange) {
         self.has_trials |= change.trial.is_some();
-        let (stamp, kept) = (change.stamp(), Kept::new(change));
+        let (stamp, kept) = (change.stamp(), TrackedChange::new(change));
         self.sizes += kept.sizes();
         self.history.insert(stamp, kept);
         self.superseded.insert(stamp, ());
@@ -279,20 +284,25 @@ impl Document {
 
     /// Records that a change became a sibling of `field`, or of a removal register if `field` is
     /// `None`.
-    fn hold(&mut self, stamp: Stamp, field: Option<&Field>) {
-        self.adjust(stamp, |kept| kept.hold(field));
+    fn acquire_sibling(&mut self, stamp: Stamp, field: Option<&Field>) {
+        self.update_entry(stamp, |kept| kept.acquire(field));
     }
 
     /// Records that these changes are no longer siblings of `field`, or of a removal register if
     /// `field` is `None`.
-    fn let_go(&mut self, gone: Vec<Stamp>, field: Option<&Field>, touched: &mut Vec<Stamp>) {
+    fn release_siblings(
+        &mut self,
+        gone: Vec<Stamp>,
+        field: Option<&Field>,
+        touched: &mut Vec<Stamp>,
+    ) {
         for stamp in &gone {
-            self.adjust(*stamp, |kept| kept.let_go(field));
+            self.update_entry(*stamp, |kept| kept.release(field));
         }
         touched.extend(gone);
     }
 
-    fn adjust(&mut self, stamp: Stamp, step: impl FnOnce(&mut Kept)) {
+    fn update_entry(&mut self, stamp: Stamp, step: impl FnOnce(&mut TrackedChange)) {
         let Some(kept) = self.history.get_mut(&stamp) else { return };
         let was_needed = kept.role() != Role::History;
         self.sizes -= kept.sizes();
@@ -300,11 +310,11 @@ impl Document {
         self.sizes += kept.sizes();
         match (was_needed, kept.role() != Role::History) {
             (false, true) => {
-                self.tag = self.tag.wrapping_add(kept.change.mark());
+                self.tag = self.tag.wrapping_add(kept.change.fingerprint());
                 self.superseded.remove(&stamp);
             }
             (true, false) => {
-                self.tag = self.tag.wrapping_sub(kept.change.mark());
+                self.tag = self.tag.wrapping_sub(kept.change.fingerprint());
                 self.superseded.insert(stamp, ());
             }
             _ => {}
@@ -318,11 +328,11 @@ impl Document {
 
     /// Returns how many live bytes `change` would free, assuming that it supersedes all changes to
     /// the fields that it touches.
-    pub(super) fn freed_by(&self, change: &Change) -> usize {
+    pub(super) fn bytes_freed_by(&self, change: &Change) -> usize {
         let also = change.unset.iter().filter(|field| !change.set.contains_key(*field));
         let mut gone: BTreeMap<Stamp, Vec<&Field>> = BTreeMap::new();
         for field in change.set.keys().chain(also) {
-            if law(&change.path, field) == Law::LastWriterWins
+            if merge_policy(&change.path, field) == MergePolicy::LastWriterWins
                 && let Some(register) = self.fields.get(field)
             {
                 let siblings = register.siblings().iter().map(|sibling| sibling.stamp());
@@ -330,7 +340,7 @@ impl Document {
             }
         }
         let freed = |(stamp, fields): (&Stamp, &Vec<_>)| {
-            self.history.get(stamp).map_or(0, |kept| kept.freed_without(fields))
+            self.history.get(stamp).map_or(0, |kept| kept.bytes_freed_by_overwriting(fields))
         };
         gone.iter().map(freed).sum()
     }
@@ -340,10 +350,9 @@ impl Document {
     pub(super) fn was_seen_by(&self, change: &Change) -> bool {
         let saw = |field: &Field| {
             let seen = || change.based_on.get(field).into_iter().flatten();
-            self.siblings(field.as_str())
-                .all(|sibling| seen().any(|dot| dot.stands_for(&sibling.dot)))
+            self.siblings(field.as_str()).all(|sibling| seen().any(|dot| dot.covers(&sibling.dot)))
         };
-        if change.remove { self.fields.keys().all(saw) } else { change.touched().all(saw) }
+        if change.remove { self.fields.keys().all(saw) } else { change.touched_fields().all(saw) }
     }
 
     /// Returns whether a write to `fields` would resolve a conflict: a field has several siblings,
@@ -354,8 +363,8 @@ impl Document {
     }
 
     /// Evicts a fully superseded change. Returns `false` if there is no such change.
-    pub(super) fn forget(&mut self, stamp: Stamp, dot: Dot) -> bool {
-        let is_it = |kept: &Kept| kept.change.dot == dot && kept.role() == Role::History;
+    pub(super) fn evict(&mut self, stamp: Stamp, dot: Dot) -> bool {
+        let is_it = |kept: &TrackedChange| kept.change.dot == dot && kept.role() == Role::History;
         if !self.history.get(&stamp).is_some_and(is_it) {
             return false;
         }
@@ -373,17 +382,18 @@ impl Document {
         if kept.change.dot != dot || !kept.can_be_abridged() {
             return None;
         }
-        let is_needed = |field| self.fields.get(field).is_some_and(|register| register.holds(&dot));
+        let is_needed =
+            |field| self.fields.get(field).is_some_and(|register| register.has_sibling(&dot));
         let idle = kept.change.set.keys().filter(|field| !is_needed(*field)).cloned().collect();
-        let abridged = kept.change.without(&idle);
-        self.adjust(stamp, |kept| kept.abridge(abridged.clone()));
-        for field in abridged.touched() {
+        let abridged = kept.change.without_values(&idle);
+        self.update_entry(stamp, |kept| kept.abridge(abridged.clone()));
+        for field in abridged.touched_fields() {
             let register = self.fields.get_mut(field);
-            register.into_iter().for_each(|register| register.take_abridged(&abridged));
+            register.into_iter().for_each(|register| register.replace_with_abridged(&abridged));
         }
         if abridged.remove {
-            self.removals.take_abridged(&abridged);
-            self.tombs.take_abridged(&abridged);
+            self.removals.replace_with_abridged(&abridged);
+            self.tombstones.replace_with_abridged(&abridged);
         }
         Some(abridged)
     }
@@ -391,7 +401,7 @@ impl Document {
     /// Returns the live fields, each with its value and the change that set it.
     pub fn fields(&self) -> impl Iterator<Item = (&Field, &Value, &SignedChange)> {
         self.fields.keys().filter_map(|field| {
-            let (value, change) = self.shown(field)?;
+            let (value, change) = self.value_and_change(field)?;
             Some((field, value, change))
         })
     }
@@ -399,47 +409,51 @@ impl Document {
     /// Returns the current value of a field.
     pub fn value(&self, field: &str) -> Option<&Value> {
         let (field, _) = self.fields.get_key_value(field)?;
-        Some(self.shown(field)?.0)
+        Some(self.value_and_change(field)?.0)
     }
 
-    fn shown(&self, field: &Field) -> Option<(&Value, &SignedChange)> {
-        let change = self.speaker(field, self.fields.get(field)?)?;
-        Some((self.said(change, field)?, change))
+    fn value_and_change(&self, field: &Field) -> Option<(&Value, &SignedChange)> {
+        let change = self.winning_change(field, self.fields.get(field)?)?;
+        Some((self.effective_value(change, field)?, change))
     }
 
     /// Returns the change that determines a field's value: the newest sibling that no removal
     /// hides. An expired trial wins only if no other sibling does.
-    fn speaker<'a>(&self, field: &Field, register: &'a Register) -> Option<&'a SignedChange> {
+    fn winning_change<'a>(
+        &self,
+        field: &Field,
+        register: &'a Register,
+    ) -> Option<&'a SignedChange> {
         let first = register.siblings().first()?;
-        if law(&first.path, field) == Law::Terminal {
+        if merge_policy(&first.path, field) == MergePolicy::Terminal {
             return Some(first);
         }
-        let mut open = register.siblings().iter().rev().filter(|it| self.hidden_by(it).is_none());
+        let mut open =
+            register.siblings().iter().rev().filter(|it| self.hiding_removal(it).is_none());
         let latest = open.next()?;
-        if !self.is_over(latest) {
+        if !self.is_expired_trial(latest) {
             return Some(latest);
         }
-        let lasting = open.find(|change| !self.is_over(change));
-        lasting.or(Some(latest).filter(|trial| self.has_seen_removals(trial)))
+        let unexpired = open.find(|change| !self.is_expired_trial(change));
+        unexpired.or(Some(latest).filter(|trial| self.has_seen_removals(trial)))
     }
 
     /// Returns whether `change` has seen all removals. A removal that a trial had not seen takes
     /// effect when the trial expires.
     fn has_seen_removals(&self, change: &SignedChange) -> bool {
-        let knew =
-            |tomb: &SignedChange| change.removals_seen.iter().any(|s| s.stands_for(&tomb.dot));
-        self.tombs.siblings().iter().all(knew)
+        let knew = |tomb: &SignedChange| change.removals_seen.iter().any(|s| s.covers(&tomb.dot));
+        self.tombstones.siblings().iter().all(knew)
     }
 
     /// Returns the newest removal that hides `change`, meaning that the change did not see it and
     /// is not newer.
-    fn hidden_by(&self, change: &SignedChange) -> Option<&SignedChange> {
-        let tombs = self.tombs.siblings().iter().rev();
+    fn hiding_removal(&self, change: &SignedChange) -> Option<&SignedChange> {
+        let tombs = self.tombstones.siblings().iter().rev();
         let mut later = tombs.take_while(|tomb| tomb.stamp() >= change.stamp());
         let knew = |dot: &Dot| {
             let seen = &change.removals_seen;
             let found = seen.binary_search_by_key(&dot.writer, |seen| seen.writer);
-            found.is_ok_and(|at| seen[at].stands_for(dot))
+            found.is_ok_and(|at| seen[at].covers(dot))
         };
         later.find(|tomb| !knew(&tomb.dot))
     }
@@ -452,56 +466,57 @@ impl Document {
 
     /// Returns the changes that set a terminal field and survive only as quotations in equivocation
     /// evidence.
-    pub fn quoted<'d>(&'d self, field: &'d str) -> impl Iterator<Item = &'d SignedChange> {
+    pub fn quoted_changes<'d>(&'d self, field: &'d str) -> impl Iterator<Item = &'d SignedChange> {
         let sets = move |change: &&SignedChange| {
             change
                 .set
                 .get_key_value(field)
                 .is_some_and(|(field, _)| is_terminal(&change.path, field))
         };
-        self.siblings(QUOTED).filter_map(SignedChange::quoted).filter(sets)
+        self.siblings(QUOTED_FIELD).filter_map(SignedChange::quoted).filter(sets)
     }
 
     /// Returns whether the document has any live field.
     pub fn exists(&self) -> bool {
-        self.shown > 0
+        self.live_fields > 0
     }
 
     /// Returns whether merging `change`, which is not stored here, would affect any field.
-    pub(super) fn lacks(&self, change: &SignedChange) -> bool {
-        let decides = |field: &Field| match law(&change.path, field) {
-            Law::Terminal => change.set.contains_key(field),
-            Law::LastWriterWins => {
+    pub(super) fn would_be_affected_by(&self, change: &SignedChange) -> bool {
+        let decides = |field: &Field| match merge_policy(&change.path, field) {
+            MergePolicy::Terminal => change.set.contains_key(field),
+            MergePolicy::LastWriterWins => {
                 let register = self.fields.get(field);
-                register.is_none_or(|register| !register.has_seen(change, Part::Field(field)))
+                register
+                    .is_none_or(|register| !register.has_seen(change, RegisterKind::Field(field)))
             }
         };
         let removes = || {
-            !self.removals.has_seen(change, Part::Removals)
-                || !self.tombs.has_seen(change, Part::Tombs)
+            !self.removals.has_seen(change, RegisterKind::Removals)
+                || !self.tombstones.has_seen(change, RegisterKind::Tombstones)
         };
-        change.touched().any(decides) || (change.remove && removes())
+        change.touched_fields().any(decides) || (change.remove && removes())
     }
 
     /// Rebuilds the document without one of its changes. See [`merge`](Self::merge) for `known`.
-    pub(super) fn without(&self, dot: &Dot, known: &dyn Fn(&Writer) -> u64) -> Self {
+    pub(super) fn without_change(&self, dot: &Dot, known: &dyn Fn(&Writer) -> u64) -> Self {
         let mut document = Self::default();
         for kept in self.history.values().filter(|kept| kept.change.dot != *dot) {
-            document.take_in(kept.change.clone(), &|_| 0);
+            document.merge_without_refresh(kept.change.clone(), &|_| 0);
         }
-        document.settle_doubts(known);
-        document.look_at_all();
-        document.end_trials_of(self);
+        document.resolve_references(known);
+        document.refresh_all_fields();
+        document.copy_trial_expiry(self);
         document
     }
 
     /// Returns all history that can be evicted.
-    pub(super) fn yields(&self) -> Vec<Yield> {
-        self.history.values().filter_map(Yield::of).collect()
+    pub(super) fn evictable_history(&self) -> Vec<Evictable> {
+        self.history.values().filter_map(Evictable::of).collect()
     }
 
     /// Returns the fingerprint on which the [`tag`](Self::tag) is based.
-    pub(super) fn mark(&self) -> u64 {
+    pub(super) fn fingerprint(&self) -> u64 {
         self.tag
     }
 
@@ -509,7 +524,7 @@ impl Document {
     /// conflicting ones. A client sends the tag that it read, so that its write is rejected if the
     /// document has changed since.
     pub fn tag(&self) -> String {
-        let ended = if self.has_trials { self.mark_of_ended() } else { 0 };
+        let ended = if self.has_trials { self.expired_trials_fingerprint() } else { 0 };
         digest(&self.tag.wrapping_add(ended))
     }
 
@@ -539,14 +554,14 @@ impl Document {
 
     /// Returns the causal context for a write to `fields`: the changes that it must reference for
     /// each.
-    pub(super) fn seen<'a>(
+    pub(super) fn causal_context<'a>(
         &self,
         fields: impl Iterator<Item = &'a Field>,
         known: &dyn Fn(&Writer) -> u64,
-        extent: Extent,
+        extent: ContextScope,
     ) -> SmallMap<Field, Box<[Dot]>> {
         let held = fields.filter_map(|field| {
-            let dots = self.fields.get(field)?.dots(known, extent);
+            let dots = self.fields.get(field)?.causal_context(known, extent);
             (!dots.is_empty()).then(|| (field.clone(), dots))
         });
         held.collect()
@@ -557,53 +572,55 @@ impl Document {
     /// If the removal references only siblings, returns as many as fit of the fields that have or
     /// would have a value. The removal is newer and so hides the remaining fields too, but
     /// conflicts with them.
-    pub(super) fn touched_fields(&self, extent: Extent) -> impl Iterator<Item = &Field> {
-        let is_all = extent == Extent::All;
+    pub(super) fn touched_fields(&self, extent: ContextScope) -> impl Iterator<Item = &Field> {
+        let is_all = extent == ContextScope::All;
         let sets = move |field: &Field, register: &Register| {
-            is_all || register.siblings().iter().any(|change| change.gives(field))
+            is_all || register.siblings().iter().any(|change| change.sets_or_restores(field))
         };
         let touched = self.fields.iter().filter(move |(field, register)| sets(field, register));
-        touched.map(|(field, _)| field).take(if is_all { usize::MAX } else { FIELDS_NAMED_MAX })
+        touched.map(|(field, _)| field).take(if is_all { usize::MAX } else { REMOVAL_FIELDS_MAX })
     }
 
     /// Returns the removals that a write must reference as seen.
     pub(super) fn removals_seen(
         &self,
         known: &dyn Fn(&Writer) -> u64,
-        extent: Extent,
+        extent: ContextScope,
     ) -> Box<[Dot]> {
-        self.removals.dots(known, extent)
+        self.removals.causal_context(known, extent)
     }
 
     /// Returns the removals that a new removal replaces: those merged here, and those that they
     /// replaced.
-    pub(super) fn removals_met(
+    pub(super) fn removals_to_replace(
         &self,
         known: &dyn Fn(&Writer) -> u64,
-        extent: Extent,
+        extent: ContextScope,
     ) -> Box<[Dot]> {
-        self.tombs.dots(known, extent)
+        self.tombstones.causal_context(known, extent)
     }
 
     /// Returns whether writing `value` to `field` would neither change it nor resolve a conflict.
-    pub(super) fn says_already(&self, field: &Field, value: Option<&Value>) -> bool {
+    pub(super) fn is_noop_write(&self, field: &Field, value: Option<&Value>) -> bool {
         let siblings = self.fields.get(field).map(Register::siblings).unwrap_or_default();
         // Rewriting the value of a trial confirms it, so it is not a no-op.
-        if siblings.iter().any(|change| change.trial.is_some() && !self.is_over(change)) {
+        if siblings.iter().any(|change| change.trial.is_some() && !self.is_expired_trial(change)) {
             return false;
         }
         let siblings = siblings.len();
         match value {
             None => siblings == 0 || (siblings == 1 && self.is_unset(field)),
-            Some(_) => siblings == 1 && self.shown(field).map(|(v, _)| v) == value,
+            Some(_) => siblings == 1 && self.value_and_change(field).map(|(v, _)| v) == value,
         }
     }
 
     fn is_unset(&self, field: &Field) -> bool {
         let latest = self.fields.get(field).and_then(|register| register.siblings().last());
-        latest.is_some_and(|change| match change.trial.as_ref().filter(|_| self.is_over(change)) {
-            Some(trial) => !trial.before.contains_key(field),
-            None => change.unset.contains(field),
+        latest.is_some_and(|change| {
+            match change.trial.as_ref().filter(|_| self.is_expired_trial(change)) {
+                Some(trial) => !trial.before.contains_key(field),
+                None => change.unset.contains(field),
+            }
         })
     }
 
@@ -621,27 +638,28 @@ impl Document {
     fn conflict(&self, field: &Field, register: &Register) -> Option<Conflict> {
         let (siblings, removals) = (register.siblings(), self.removals.siblings());
         let latest = siblings.last()?;
-        if law(&latest.path, field) == Law::Terminal {
+        if merge_policy(&latest.path, field) == MergePolicy::Terminal {
             return None;
         }
-        let hidden = self.hidden_by(latest);
+        let hidden = self.hiding_removal(latest);
         if siblings.len() == 1 && hidden.is_none() && removals.is_empty() {
             return None;
         }
-        let side = |change: &SignedChange| Side {
-            value: self.said(change, field).cloned(),
+        let side = |change: &SignedChange| ConflictSide {
+            value: self.effective_value(change, field).cloned(),
             change: change.clone(),
         };
-        let removal = |change: &SignedChange| Side { value: None, change: change.clone() };
-        let winner = match self.speaker(field, register) {
+        let removal = |change: &SignedChange| ConflictSide { value: None, change: change.clone() };
+        let winner = match self.winning_change(field, register) {
             Some(speaker) => side(speaker),
             // A concurrent removal hides all of these writes.
             None => removal(hidden?),
         };
-        let others = siblings.iter().rev().filter(|change| !self.is_over(change)).map(side);
+        let others =
+            siblings.iter().rev().filter(|change| !self.is_expired_trial(change)).map(side);
         let others = others.filter(|other| other.change.dot != winner.change.dot);
         let removals = removals.iter().rev().map(removal);
-        let losers: Vec<Side> =
+        let losers: Vec<ConflictSide> =
             others.chain(removals).filter(|side| side.value != winner.value).collect();
         (!losers.is_empty()).then(|| Conflict { field: field.clone(), winner, losers })
     }
@@ -650,8 +668,8 @@ impl Document {
     /// the value is omitted or a later change references an evicted one. Returns `None` if all
     /// values are known, or if no change has this stamp.
     pub fn forgotten_as_of(&self, stamp_text: &str) -> Option<&Field> {
-        let (past, later) = self.parted_at(self.stamped(stamp_text)?);
-        self.unknown(&past, &later).pop_first()
+        let (past, later) = self.split_history_at(self.find_by_stamp(stamp_text)?);
+        self.unknown_fields(&past, &later).pop_first()
     }
 
     /// Reconstructs the document at `at_ms` (milliseconds since the Unix epoch) from the stored
@@ -662,25 +680,25 @@ impl Document {
         &self,
         at_ms: u64,
         now_ms: u64,
-        trials: Trials,
+        trials: TrialMode,
     ) -> (BTreeMap<Field, Value>, BTreeSet<&Field>) {
         let changes = || self.history.values().map(|kept| &kept.change);
         let (past, later): (Vec<_>, Vec<_>) =
             changes().partition(|change| change.at.wall_ms() <= at_ms);
-        let mut then = Self::default();
+        let mut past_state = Self::default();
         for change in &past {
-            then.merge((*change).clone(), &|_| u64::MAX);
+            past_state.merge((*change).clone(), &|_| u64::MAX);
         }
-        then.end_trials(trials.end_ms(at_ms));
-        let fields = then.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-        let mut unknown = self.unknown(&past, &later);
+        past_state.end_trials(trials.expiry_cutoff_ms(at_ms));
+        let fields = past_state.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+        let mut unknown = self.unknown_fields(&past, &later);
         let ahead = changes().filter(|change| change.at.wall_ms() > now_ms);
-        unknown.extend(ahead.flat_map(|change| change.touched()));
+        unknown.extend(ahead.flat_map(|change| change.touched_fields()));
         (fields.collect(), unknown)
     }
 
     /// Returns the fields whose value after the `past` changes cannot be determined.
-    fn unknown<'d>(
+    fn unknown_fields<'d>(
         &self,
         past: &[&'d SignedChange],
         later: &[&'d SignedChange],
@@ -693,15 +711,16 @@ impl Document {
             }
             unknown
                 .retain(|field| !change.set.contains_key(*field) && !change.unset.contains(*field));
-            unknown.extend(change.left_out());
+            unknown.extend(change.omitted_fields());
         }
         // An evicted change that no past change had seen may have been the latest at that time.
-        let told = |field: &Field, dot: &Dot| {
+        let is_accounted_for = |field: &Field, dot: &Dot| {
             let mut seen = past.iter().filter_map(|change| change.based_on.get(field)).flatten();
-            known.contains(dot) || seen.any(|seen| seen.stands_for(dot))
+            known.contains(dot) || seen.any(|seen| seen.covers(dot))
         };
         let seen = later.iter().flat_map(|change| &change.based_on);
-        let lost = seen.filter(|(field, dots)| dots.iter().any(|dot| !told(field, dot)));
+        let lost =
+            seen.filter(|(field, dots)| dots.iter().any(|dot| !is_accounted_for(field, dot)));
         unknown.extend(lost.map(|(field, _)| field));
         unknown
     }
@@ -709,31 +728,31 @@ impl Document {
     /// Reconstructs the field values just after the given change, for `revert`. Uses only the
     /// stored changes; see [`forgotten_as_of`](Self::forgotten_as_of). Returns `None` if no change
     /// has this stamp. `trials` selects how trials pending at that time are treated.
-    pub fn as_of(&self, stamp_text: &str, trials: Trials) -> Option<BTreeMap<Field, Value>> {
-        let until = self.stamped(stamp_text)?;
-        let (past, _) = self.parted_at(until);
-        let mut then = Self::default();
+    pub fn as_of(&self, stamp_text: &str, trials: TrialMode) -> Option<BTreeMap<Field, Value>> {
+        let until = self.find_by_stamp(stamp_text)?;
+        let (past, _) = self.split_history_at(until);
+        let mut past_state = Self::default();
         for change in past {
-            then.merge(change.clone(), &|_| u64::MAX);
+            past_state.merge(change.clone(), &|_| u64::MAX);
         }
-        then.end_trials(trials.end_ms(until.at.wall_ms()));
-        Some(then.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect())
+        past_state.end_trials(trials.expiry_cutoff_ms(until.at.wall_ms()));
+        Some(past_state.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect())
     }
 
     /// Returns the change whose stamp is displayed as `stamp_text`.
-    fn stamped(&self, stamp_text: &str) -> Option<&SignedChange> {
+    fn find_by_stamp(&self, stamp_text: &str) -> Option<&SignedChange> {
         let kept = self.history.iter().find(|(stamp, _)| stamp.to_string() == stamp_text);
         kept.map(|(_, kept)| &kept.change)
     }
 
     /// Splits the history into the changes up to and including `until`, and those after it. Causal
     /// order comes first, and concurrent changes are ordered by stamp.
-    fn parted_at(&self, until: &SignedChange) -> (Vec<&SignedChange>, Vec<&SignedChange>) {
+    fn split_history_at(&self, until: &SignedChange) -> (Vec<&SignedChange>, Vec<&SignedChange>) {
         let changes = self.history.values().map(|kept| &kept.change);
         changes.partition(|change| {
             let is_it = change.dot == until.dot;
-            let in_time = change.stamp() <= until.stamp() && !saw(change, &until.dot);
-            is_it || saw(until, &change.dot) || in_time
+            let in_time = change.stamp() <= until.stamp() && !has_seen(change, &until.dot);
+            is_it || has_seen(until, &change.dot) || in_time
         })
     }
 
@@ -761,7 +780,7 @@ impl Document {
                 forgotten.push(kept.change.clone());
             }
         }
-        forgotten.retain(|change| self.forget(change.stamp(), change.dot));
+        forgotten.retain(|change| self.evict(change.stamp(), change.dot));
         forgotten
     }
 
@@ -772,7 +791,7 @@ impl Document {
 
     /// Returns the number of live fields.
     pub(super) fn count(&self) -> usize {
-        self.shown as usize
+        self.live_fields as usize
     }
 
     /// Like [`count`](Self::count), as if an edit were applied.
@@ -789,7 +808,7 @@ impl Document {
 
     /// Returns the JSON size of the live fields, including their names.
     pub(super) fn size(&self) -> usize {
-        self.shown_bytes
+        self.live_json_bytes
     }
 
     /// Like [`size`](Self::size), as if an edit were applied.
@@ -800,39 +819,42 @@ impl Document {
     ) -> usize {
         let gone: BTreeSet<&Field> = set.clone().map(|(field, _)| field).chain(unset).collect();
         let gone: usize = gone.into_iter().map(|field| self.bytes_of(field)).sum();
-        let new: usize = set.map(|(field, value)| shown_bytes(field, value) as usize).sum();
+        let new: usize = set.map(|(field, value)| field_json_bytes(field, value) as usize).sum();
         self.size() - gone + new
     }
 
     /// Returns whether the cached counters match a full recomputation.
     #[cfg(test)]
-    pub(super) fn is_counted_right(&self) -> bool {
+    pub(super) fn has_consistent_counters(&self) -> bool {
         let contested = |field: &&Field| {
             self.fields.get(*field).and_then(|register| self.conflict(field, register)).is_some()
         };
-        let sizes: Vec<usize> =
-            self.fields().map(|(field, value, _)| shown_bytes(field, value) as usize).collect();
+        let sizes: Vec<usize> = self
+            .fields()
+            .map(|(field, value, _)| field_json_bytes(field, value) as usize)
+            .collect();
         let live = self.history().filter(|(_, is_live)| *is_live);
         let superseded = self.history().filter(|(_, is_live)| !is_live);
         self.contested.keys().eq(self.fields.keys().filter(contested))
-            && (self.shown, self.shown_bytes) == (sizes.len() as u32, sizes.iter().sum())
+            && (self.live_fields, self.live_json_bytes) == (sizes.len() as u32, sizes.iter().sum())
             && self.superseded.keys().copied().eq(superseded.map(|(change, _)| change.stamp()))
-            && self.tag == live.fold(0, |tag: u64, (change, _)| tag.wrapping_add(change.mark()))
+            && self.tag
+                == live.fold(0, |tag: u64, (change, _)| tag.wrapping_add(change.fingerprint()))
     }
 
     /// Returns the JSON size of a field including its name, or 0 if it is not live.
     fn bytes_of(&self, field: &Field) -> usize {
-        self.fields.get(field).map_or(0, |register| register.shown_bytes as usize)
+        self.fields.get(field).map_or(0, |register| register.json_bytes as usize)
     }
 }
 
 /// Returns whether the causal context of `change` covers `other`.
-fn saw(change: &Change, other: &Dot) -> bool {
+fn has_seen(change: &Change, other: &Dot) -> bool {
     let of_fields = change.based_on.values().flatten();
-    of_fields.chain(&change.removals_seen).any(|seen| seen.stands_for(other))
+    of_fields.chain(&change.removals_seen).any(|seen| seen.covers(other))
 }
 
 /// Returns the JSON size of a field including its name. Documents are far smaller than 4 GB.
-fn shown_bytes(field: &Field, value: &Value) -> u32 {
+fn field_json_bytes(field: &Field, value: &Value) -> u32 {
     u32::try_from(field.as_str().len() + json_bytes(value)).unwrap_or(u32::MAX)
 }

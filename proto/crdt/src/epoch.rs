@@ -4,7 +4,7 @@
 //! key was wrapped for. `peerage_cluster::secrets` decides which nodes those are.
 
 use peerage_types::id::NodeId;
-use peerage_types::sealing::{EpochId, EpochKey, Place, epoch_of};
+use peerage_types::sealing::{EpochId, EpochKey, SecretLocation, epoch_of};
 use serde_json::Value;
 
 use crate::{Document, Field, Path, Replica};
@@ -17,7 +17,7 @@ pub const KEY: &str = "key:";
 
 /// The reason that a sealed value cannot be decrypted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unopened {
+pub enum DecryptError {
     /// This node does not have the epoch's key. The listed nodes do.
     NoKey(Vec<NodeId>),
     /// The value was sealed for another field, document or cluster, or was tampered with.
@@ -50,18 +50,21 @@ impl Replica {
     /// Decrypts a sealed value.
     ///
     /// # Errors
-    /// [`Unopened`] if the key is missing or the value is invalid.
-    pub fn open(&self, path: &Path, field: &Field, value: &Value) -> Result<Value, Unopened> {
-        let id = epoch_of(value).ok_or(Unopened::Strange)?;
-        let document = self.document(&epoch_path(&id)).ok_or(Unopened::NoKey(Vec::new()))?;
+    /// [`DecryptError`] if the key is missing or the value is invalid.
+    pub fn open(&self, path: &Path, field: &Field, value: &Value) -> Result<Value, DecryptError> {
+        let id = epoch_of(value).ok_or(DecryptError::Strange)?;
+        let document = self.document(&epoch_path(&id)).ok_or(DecryptError::NoKey(Vec::new()))?;
         let others = || {
             let named =
                 document.fields().filter_map(|(f, ..)| f.as_str().strip_prefix(KEY)?.parse().ok());
             named.filter(|node| *node != self.node_id()).collect()
         };
-        let key = epoch_key(self, &id, document).ok_or_else(|| Unopened::NoKey(others()))?;
-        let place =
-            Place { datacenter: self.datacenter(), path: path.as_str(), field: field.as_str() };
-        key.open(place, value).ok_or(Unopened::Strange)
+        let key = epoch_key(self, &id, document).ok_or_else(|| DecryptError::NoKey(others()))?;
+        let place = SecretLocation {
+            datacenter: self.datacenter(),
+            path: path.as_str(),
+            field: field.as_str(),
+        };
+        key.open(place, value).ok_or(DecryptError::Strange)
     }
 }

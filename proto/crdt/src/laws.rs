@@ -124,7 +124,7 @@ pub(super) fn history(steps: &[Step]) -> Vec<SignedChange> {
 }
 
 /// Renders the test document's fields, conflicts and tag, and the version vector, for comparison.
-pub(super) fn shown(replica: &Replica) -> String {
+pub(super) fn render_state(replica: &Replica) -> String {
     let Some(document) = replica.document(&path()) else { return String::new() };
     let fields: Vec<_> = document.fields().map(|(f, v, c)| (f, v, c.stamp())).collect();
     let conflicts: Vec<_> = document
@@ -135,11 +135,11 @@ pub(super) fn shown(replica: &Replica) -> String {
             format!("{} {:?} {losers:?}", c.field, c.winner.change.stamp())
         })
         .collect();
-    assert!(document.is_counted_right(), "{document:?}");
+    assert!(document.has_consistent_counters(), "{document:?}");
     format!("{fields:?} {conflicts:?} {} {:?}", document.tag(), replica.vector().digest())
 }
 
-fn merged(changes: impl IntoIterator<Item = SignedChange>) -> Replica {
+fn replica_from_changes(changes: impl IntoIterator<Item = SignedChange>) -> Replica {
     let mut node = replica(9);
     for change in changes {
         let _ = node.merge(change, false, now(2_000_000));
@@ -159,34 +159,34 @@ proptest! {
         })
     ) {
         let changes = history(&steps);
-        let mut straight = merged(changes.clone());
-        let mut shuffled = merged(order.into_iter().map(|at| changes[at].clone()));
-        prop_assert_eq!(shown(&straight), shown(&shuffled));
+        let mut straight = replica_from_changes(changes.clone());
+        let mut shuffled = replica_from_changes(order.into_iter().map(|at| changes[at].clone()));
+        prop_assert_eq!(render_state(&straight), render_state(&shuffled));
         for node in [&mut straight, &mut shuffled] {
             let _ = node.end_trials(now(2_100_000));
         }
-        prop_assert_eq!(shown(&straight), shown(&shuffled));
+        prop_assert_eq!(render_state(&straight), render_state(&shuffled));
     }
 
     #[test]
-    fn a_replica_read_back_from_its_disk_shows_the_same(steps in steps_and_trials()) {
+    fn reloaded_replica_has_the_same_state(steps in steps_and_trials()) {
         let changes = history(&steps);
-        let memory = merged(changes.clone());
-        let bytes = changes.iter().rev().map(|c| SignedChange::trust(c.bytes()).unwrap());
-        let seen = Vector::default();
-        let disk = Replica::load(DC, key(9), Limits::default(), bytes, seen, Floor::default(), now(2_000_000));
-        prop_assert_eq!(shown(&memory), shown(&disk));
+        let memory = replica_from_changes(changes.clone());
+        let bytes = changes.iter().rev().map(|c| SignedChange::decode_trusted(c.bytes()).unwrap());
+        let seen = VersionVector::default();
+        let disk = Replica::load(DC, key(9), Limits::default(), bytes, seen, GcWatermark::default(), now(2_000_000));
+        prop_assert_eq!(render_state(&memory), render_state(&disk));
     }
 
     #[test]
-    fn two_that_exchange_what_they_lack_show_the_same(
+    fn replicas_converge_after_sync(
         steps in steps_and_trials(),
         left in prop::collection::vec(any::<bool>(), 40),
     ) {
         let changes = history(&steps);
         let half = |side: bool| {
             let mine = changes.iter().zip(left.iter().cycle()).filter(move |(_, l)| **l == side);
-            merged(mine.map(|(change, _)| change.clone()))
+            replica_from_changes(mine.map(|(change, _)| change.clone()))
         };
         let (mut a, mut b) = (half(true), half(false));
         let session = |from: &mut Replica, to: &mut Replica| {
@@ -202,22 +202,22 @@ proptest! {
         session(&mut b, &mut a);
         // A third session delivers changes that depended on ones that only the second node had.
         session(&mut a, &mut b);
-        prop_assert_eq!(shown(&a), shown(&b));
-        prop_assert_eq!(shown(&a), shown(&merged(changes)));
+        prop_assert_eq!(render_state(&a), render_state(&b));
+        prop_assert_eq!(render_state(&a), render_state(&replica_from_changes(changes)));
     }
 }
 
-fn written(outcome: Result<(Written, Outputs), WriteError>) -> SignedChange {
+fn expect_change(outcome: Result<(EditOutcome, Outputs), WriteError>) -> SignedChange {
     outcome.expect("the write is within all bounds").0.change.expect("the write says something new")
 }
 
 #[test]
-fn of_two_writes_that_did_not_know_of_each_other_the_loser_stays_until_settled() {
+fn concurrent_write_stays_a_conflict_until_resolved() {
     let (mut a, mut b) = (replica(0), replica(1));
-    let first = written(a.write(&path(), set(0, 1), actor(), 1, now(1000)));
-    let second = written(b.write(&path(), set(0, 2), actor(), 1, now(2000)));
+    let first = expect_change(a.write(&path(), set(0, 1), actor(), 1, now(1000)));
+    let second = expect_change(b.write(&path(), set(0, 2), actor(), 1, now(2000)));
     // Two edits on one side do not supersede the other side's concurrent edit.
-    let third = written(b.write(&path(), set(0, 3), actor(), 1, now(3000)));
+    let third = expect_change(b.write(&path(), set(0, 3), actor(), 1, now(3000)));
     for change in [second, third] {
         let _ = a.merge(change, false, now(3000));
     }
@@ -228,49 +228,50 @@ fn of_two_writes_that_did_not_know_of_each_other_the_loser_stays_until_settled()
         assert_eq!(conflicts[0].winner.value, Some(json!(3)));
         assert_eq!(conflicts[0].losers[0].value, Some(json!(1)));
     }
-    let settled = written(a.write(&path(), set(0, 3), actor(), 1, now(4000)));
+    let settled = expect_change(a.write(&path(), set(0, 3), actor(), 1, now(4000)));
     let _ = b.merge(settled, false, now(4000));
     assert_eq!((a.conflicts().count(), b.conflicts().count()), (0, 0));
 }
 
 #[test]
-fn an_edit_that_a_removal_did_not_know_of_stays_as_a_conflict() {
+fn edit_concurrent_with_removal_is_a_conflict() {
     let (mut a, mut b) = (replica(0), replica(1));
-    let first = written(a.write(&path(), set(0, 1), actor(), 1, now(1000)));
+    let first = expect_change(a.write(&path(), set(0, 1), actor(), 1, now(1000)));
     let _ = b.merge(first, false, now(1000));
-    let edit = written(b.write(&path(), set(0, 2), actor(), 1, now(2000)));
+    let edit = expect_change(b.write(&path(), set(0, 2), actor(), 1, now(2000)));
     let remove = Edit { remove: true, ..Edit::default() };
-    let removal = written(a.write(&path(), remove, actor(), 1, now(3000)));
+    let removal = expect_change(a.write(&path(), remove, actor(), 1, now(3000)));
     let _ = a.merge(edit, false, now(3000));
     let _ = b.merge(removal, false, now(3000));
-    assert_eq!(shown(&a), shown(&b));
+    assert_eq!(render_state(&a), render_state(&b));
     let (_, conflicts) = a.conflicts().next().expect("the edit is not lost in silence");
     assert_eq!(conflicts[0].losers[0].value, Some(json!(2)));
     let unset = Edit { unset: [field(0)].into(), ..Edit::default() };
-    let settled = written(b.write(&path(), unset, actor(), 1, now(4000)));
+    let settled = expect_change(b.write(&path(), unset, actor(), 1, now(4000)));
     let _ = a.merge(settled, false, now(4000));
     assert_eq!((a.conflicts().count(), b.conflicts().count()), (0, 0));
 }
 
 #[test]
-fn a_write_beats_what_it_saw_from_a_clock_far_ahead_and_drags_no_clock() {
+fn write_supersedes_future_change_without_clock_drift() {
     let (mut wrong, mut right) = (replica(0), replica(1));
-    let ahead = written(wrong.write(&path(), set(0, 1), actor(), 1, now(900_000_000)));
+    let ahead = expect_change(wrong.write(&path(), set(0, 1), actor(), 1, now(900_000_000)));
     let _ = right.merge(ahead, false, now(1000));
     let _ = right.write(&path(), set(0, 2), actor(), 1, now(1000)).unwrap();
     assert_eq!(right.document(&path()).unwrap().value("a"), Some(&json!(2)));
-    let elsewhere = written(right.write(&"b".parse().unwrap(), set(0, 2), actor(), 1, now(1001)));
+    let elsewhere =
+        expect_change(right.write(&"b".parse().unwrap(), set(0, 2), actor(), 1, now(1001)));
     assert_eq!(elsewhere.at.wall_ms(), 1001);
 }
 
 #[test]
-fn what_is_terminal_is_undone_by_no_later_write_and_no_removal() {
+fn terminal_field_cannot_be_undone() {
     let member: Path = "@member/x".parse().unwrap();
     let removed: Field = "removed".parse().unwrap();
     let (mut a, mut b) = (replica(0), replica(1));
     let say = |value| Edit { set: [(removed.clone(), value)].into(), ..Edit::default() };
-    let by_a = written(a.write(&member, say(json!("by a")), actor(), 1, now(2000)));
-    let by_b = written(b.write(&member, say(json!("by b")), actor(), 1, now(1000)));
+    let by_a = expect_change(a.write(&member, say(json!("by a")), actor(), 1, now(2000)));
+    let by_b = expect_change(b.write(&member, say(json!("by b")), actor(), 1, now(1000)));
     let _ = a.merge(by_b, false, now(2000));
     let _ = b.merge(by_a, false, now(2000));
     let undo = [
@@ -279,7 +280,7 @@ fn what_is_terminal_is_undone_by_no_later_write_and_no_removal() {
         Edit { remove: true, ..Edit::default() },
     ];
     for (step, edit) in undo.into_iter().enumerate() {
-        if let Ok((Written { change: Some(change), .. }, _)) =
+        if let Ok((EditOutcome { change: Some(change), .. }, _)) =
             b.write(&member, edit, actor(), 1, now(5000 + step as u64))
         {
             let _ = a.merge(change, false, now(9000));
@@ -293,12 +294,12 @@ fn what_is_terminal_is_undone_by_no_later_write_and_no_removal() {
 }
 
 #[test]
-fn history_keeps_its_bound_and_what_it_forgot_is_not_taken_for_new() {
+fn history_is_bounded_and_evicted_changes_stay_known() {
     let limits = Limits { history_changes: 4, history_bytes: 0, ..Limits::default() };
     let mut node = Replica::new(DC, key(0), limits.clone());
     let mut changes = Vec::new();
     let mut disk: BTreeMap<Dot, Arc<[u8]>> = BTreeMap::new();
-    let mut seen = Vector::default();
+    let mut seen = VersionVector::default();
     for time in 0..50u8 {
         let outcome = node.write(&path(), set(0, time), actor(), 1, now(u64::from(time)));
         let (outcome, outputs) = outcome.unwrap();
@@ -321,23 +322,23 @@ fn history_keeps_its_bound_and_what_it_forgot_is_not_taken_for_new() {
     let again = node.merge(changes[0].clone(), true, now(100));
     assert!(again.notify.is_empty() && again.send.is_empty());
     let stored = disk.into_values().map(|bytes| SignedChange::verify(bytes).unwrap());
-    let back = Replica::load(DC, key(0), limits, stored, seen, Floor::default(), now(100));
-    assert_eq!(shown(&back), shown(&node));
+    let back = Replica::load(DC, key(0), limits, stored, seen, GcWatermark::default(), now(100));
+    assert_eq!(render_state(&back), render_state(&node));
 }
 
 #[test]
-fn what_is_not_on_disk_is_shown_to_nobody() {
+fn undurable_changes_are_not_synced() {
     let mut node = replica(0);
     let (_, outputs) = node.write(&path(), set(0, 1), actor(), 1, now(1000)).unwrap();
-    assert_eq!(node.delta(&Vector::default()).0.len(), 0);
-    assert_eq!(*node.durable_vector(), Vector::default());
+    assert_eq!(node.delta(&VersionVector::default()).0.len(), 0);
+    assert_eq!(*node.durable_vector(), VersionVector::default());
     node.committed(&outputs.commit);
-    assert_eq!(node.delta(&Vector::default()).0.len(), 1);
+    assert_eq!(node.delta(&VersionVector::default()).0.len(), 1);
     assert_eq!(node.durable_vector(), node.vector());
 }
 
 #[test]
-fn a_write_of_what_stands_there_changes_nothing() {
+fn writing_the_same_value_is_a_noop() {
     let mut node = replica(0);
     let _ = node.write(&path(), set(0, 1), actor(), 1, now(1000)).unwrap();
     let (written, outputs) = node.write(&path(), set(0, 1), actor(), 1, now(2000)).unwrap();
@@ -346,25 +347,25 @@ fn a_write_of_what_stands_there_changes_nothing() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_whole() {
+fn oversized_write_is_rejected_entirely() {
     let mut node = replica(0);
     let large =
         Edit { set: [(field(0), json!("x".repeat(DOCUMENT_BYTES_MAX)))].into(), ..Edit::default() };
     let error = node.write(&path(), large, actor(), 1, now(1)).unwrap_err();
     assert!(matches!(error, WriteError::Bound { .. }));
-    assert!(*node.vector() == Vector::default() && node.document(&path()).is_none());
+    assert!(*node.vector() == VersionVector::default() && node.document(&path()).is_none());
 }
 
 /// Concurrent writes can push a document over the size limit. Edits that shrink or remove it must
 /// still be accepted.
 #[test]
-fn a_document_that_two_sides_made_too_large_can_be_made_smaller_and_removed() {
+fn oversized_merged_document_can_shrink_or_be_removed() {
     let (mut a, mut b) = (replica(0), replica(1));
     let text =
         |n, bytes| Edit { set: [(field(n), json!("x".repeat(bytes)))].into(), ..Edit::default() };
     let most = DOCUMENT_BYTES_MAX - 1000;
     let _ = a.write(&path(), text(0, most), actor(), 1, now(1)).unwrap();
-    let by_b = written(b.write(&path(), text(1, most), actor(), 1, now(2)));
+    let by_b = expect_change(b.write(&path(), text(1, most), actor(), 1, now(2)));
     let _ = a.merge(by_b, false, now(3));
     assert!(a.document(&path()).unwrap().size() > DOCUMENT_BYTES_MAX);
 

@@ -11,38 +11,38 @@
 //! Documents whose path starts with `@` are *system records*, such as members and invitations; the
 //! others are *settings*.
 
+mod audit;
 pub mod change;
 mod commit;
-mod comparing;
-mod cuts;
-mod deeds;
-pub mod desk;
+mod commit_confirm;
+#[cfg(test)]
+mod commit_tests;
+mod content_diff;
 pub mod document;
 #[doc(hidden)]
 pub mod epoch;
-pub mod floor;
+mod equivocation;
 #[cfg(test)]
-mod forgetting;
-mod full;
+mod eviction_tests;
+mod gc_round;
+pub mod gc_watermark;
 #[cfg(test)]
 mod hostile;
+mod intern;
 #[cfg(test)]
 mod laws;
-pub mod occasions;
 pub mod path;
+pub mod pipeline;
 #[cfg(test)]
 mod pressure;
-mod recent;
+pub mod quota;
+mod quota_error;
 mod register;
-mod returning;
-pub mod room;
+mod resync;
 mod sizes;
 mod small_map;
 pub mod sync;
-#[cfg(test)]
-mod together;
-mod trials;
-mod twins;
+pub mod sync_trigger;
 pub mod vector;
 mod write;
 
@@ -50,35 +50,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use audit::{AuditScope, take_one_commit};
 pub use change::{
-    Actor, Change, ChangeError, ChangeHash, Checked, Glance, SignedChange, Stamp, TRIAL_MAX, Tally,
-    Trial,
+    Actor, Change, ChangeError, ChangeHash, PendingConfirm, SignatureCache, SignedChange,
+    SignedHead, Stamp, TRIAL_MAX, UnverifiedHeader,
 };
-use commit::Held;
+use commit::HoldbackQueue;
 pub use commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, CommitRange, HOLD_MAX};
-pub use comparing::PARTS;
-pub use cuts::{Membership, Objection};
-pub use deeds::{Deeds, for_one_commit};
-pub use document::{Conflict, Document, Side, Trials, Tried, Undoing};
-use document::{ENDING_FIELDS, Yield};
-pub use floor::{Agreed, Consent, Cut, Floor};
-pub use full::Full;
-pub use path::{Field, NameError, Path, composed};
-pub use returning::{Holdings, Return};
-use room::Pool;
-pub use room::{FORGOTTEN_MAX, RESERVE_BYTES, Room};
+use commit_confirm::TrialDeadlines;
+pub use content_diff::DIFF_BUCKETS;
+pub use document::{ActiveTrial, Conflict, ConflictSide, Document, TrialMode, UndoPlan};
+use document::{ENDING_FIELDS, Evictable};
+pub use gc_round::{GcRejection, Membership};
+pub use gc_watermark::{GcAck, GcCertificate, GcProposal, GcWatermark};
+pub use path::{Field, NameError, Path, to_nfc};
+use quota::Pool;
+pub use quota::{EVICTIONS_MAX, QuotaUsage, RESERVE_BYTES};
+pub use quota_error::QuotaExceeded;
+pub use resync::{ReplicaSnapshot, Resync};
 pub use sizes::Sizes;
 pub use small_map::{SmallMap, SmallSet};
-use trials::Ends;
 use vector::digest;
-pub use vector::{Dot, Vector, Writer};
-pub use write::{Edit, WriteError, Written};
+pub use vector::{Dot, VersionVector, Writer};
+pub use write::{Edit, EditOutcome, WriteError};
 
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
 use peerage_types::sealing::Keyring;
 use peerage_types::time::{HybridClock, Now};
-use sync::Seen;
+use sync::ProvenVector;
 
 /// Maximum size of a document in bytes, measured as the JSON of its fields, including their names.
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
@@ -129,12 +129,12 @@ pub enum StoreOp {
     /// are stored.
     Seen(Writer, u64),
     /// Advance the GC watermark by this agreed GC round.
-    Cut(Arc<Agreed>),
+    Cut(Arc<GcCertificate>),
     /// Store the signed head of a writer whose latest change was evicted. It proves how many
     /// changes the writer made.
-    Tally(Arc<Tally>),
+    Tally(Arc<SignedHead>),
     /// Replace the stored GC watermark.
-    Floor(Arc<Floor>),
+    Floor(Arc<GcWatermark>),
 }
 
 /// An atomic batch of storage operations, and the version vector entries that become durable with
@@ -144,7 +144,7 @@ pub struct Commit {
     /// The operations to apply atomically. Empty if nothing changed.
     pub ops: Vec<StoreOp>,
     /// The entries to which the durable version vector advances once the commit is stored.
-    rises: Vec<(Writer, u64)>,
+    advances: Vec<(Writer, u64)>,
 }
 
 impl Commit {
@@ -181,7 +181,7 @@ impl Outputs {
     /// Appends the outputs of a later input.
     pub fn extend(&mut self, later: Self) {
         self.commit.ops.extend(later.commit.ops);
-        self.commit.rises.extend(later.commit.rises);
+        self.commit.advances.extend(later.commit.advances);
         self.send.extend(later.send);
         self.notify.extend(later.notify);
         self.ended.extend(later.ended);
@@ -209,52 +209,52 @@ pub struct Replica {
     /// Stored changes of writers that are not closed.
     log: Log,
     /// Stored changes of writers that the durable GC watermark has closed. Every member has them.
-    settled: BTreeMap<Dot, SignedChange>,
+    stable: BTreeMap<Dot, SignedChange>,
     /// Boxed because `BTreeMap` nodes are often only half full.
     documents: BTreeMap<Path, Box<Document>>,
     conflicted: BTreeSet<Path>,
     /// Removed settings whose history is still stored.
-    gone: BTreeSet<Path>,
+    removed: BTreeSet<Path>,
     /// Total size of the changes in the log.
     bytes: usize,
     /// Size of each node's changes, in bytes.
     by_node: BTreeMap<NodeId, usize>,
-    /// Content fingerprint: the sum of [`Document::mark`] over all documents.
-    contents: u64,
+    /// Content fingerprint: the sum of [`Document::fingerprint`] over all documents.
+    fingerprint: u64,
     /// Signed heads of the writers whose latest change was evicted.
-    tallies: BTreeMap<Writer, Arc<Tally>>,
+    signed_heads: BTreeMap<Writer, Arc<SignedHead>>,
     /// Documents in which a change references changes that have not arrived yet.
-    doubted: BTreeSet<Path>,
+    unresolved: BTreeSet<Path>,
     /// Nodes that equivocated, each with a sequence number that it used twice.
-    twice: BTreeMap<NodeId, u64>,
+    equivocators: BTreeMap<NodeId, u64>,
     /// Storage used by settings.
     settings: Pool,
     /// Storage used by system records.
     records: Pool,
     /// The GC watermark that all members have agreed on.
-    floor: Arc<Floor>,
+    watermark: Arc<GcWatermark>,
     /// The GC watermark as stored on disk.
-    stored_floor: Arc<Floor>,
+    stored_watermark: Arc<GcWatermark>,
     /// Number of GC rounds that this process has acknowledged or applied.
-    agreements: u64,
+    gc_rounds: u64,
     /// Version vector of everything merged, excluding closed writers. Invariant: every change that
     /// it covers is in the log or superseded.
-    vector: Vector,
+    vector: VersionVector,
     /// The part of the vector that is on disk. Invariant: `vector` dominates it.
-    durable: Vector,
+    durable: VersionVector,
     /// The part of the vector that is stored explicitly. The rest is derived from the stored
     /// changes.
-    stored_seen: Vector,
+    stored_seen: VersionVector,
     /// Changes that are merged but not yet on disk.
     undurable: BTreeSet<Dot>,
     /// The subset of `undurable` that belongs to system records.
     undurable_records: BTreeSet<Dot>,
     /// Merged changes whose notification is held back until the rest of their commit arrives.
-    held: Held,
+    held: HoldbackQueue,
     /// The subset of `held` that belongs to system records.
     held_records: BTreeSet<Dot>,
     /// Deadlines of the pending trials.
-    trials: Ends,
+    trials: TrialDeadlines,
 }
 
 impl Replica {
@@ -269,29 +269,29 @@ impl Replica {
             writer: None,
             unsigned: Vec::new(),
             log: BTreeMap::new(),
-            settled: BTreeMap::new(),
+            stable: BTreeMap::new(),
             documents: BTreeMap::new(),
             conflicted: BTreeSet::new(),
-            gone: BTreeSet::new(),
+            removed: BTreeSet::new(),
             bytes: 0,
             by_node: BTreeMap::new(),
-            contents: 0,
-            tallies: BTreeMap::new(),
-            doubted: BTreeSet::new(),
-            twice: BTreeMap::new(),
+            fingerprint: 0,
+            signed_heads: BTreeMap::new(),
+            unresolved: BTreeSet::new(),
+            equivocators: BTreeMap::new(),
             settings: Pool::default(),
             records: Pool::default(),
-            floor: Arc::default(),
-            stored_floor: Arc::default(),
-            agreements: 0,
-            vector: Vector::default(),
-            durable: Vector::default(),
-            stored_seen: Vector::default(),
+            watermark: Arc::default(),
+            stored_watermark: Arc::default(),
+            gc_rounds: 0,
+            vector: VersionVector::default(),
+            durable: VersionVector::default(),
+            stored_seen: VersionVector::default(),
             undurable: BTreeSet::new(),
             undurable_records: BTreeSet::new(),
-            held: Held::default(),
+            held: HoldbackQueue::default(),
             held_records: BTreeSet::new(),
-            trials: Ends::default(),
+            trials: TrialDeadlines::default(),
         }
     }
 
@@ -302,64 +302,66 @@ impl Replica {
         key: Keypair,
         limits: Limits,
         changes: impl IntoIterator<Item = SignedChange>,
-        seen: Vector,
-        floor: Floor,
+        seen: VersionVector,
+        floor: GcWatermark,
         now: Now,
     ) -> Self {
         let mut replica = Self::new(datacenter, key, limits);
-        replica.floor = Arc::new(floor);
-        replica.stored_floor = replica.floor.clone();
+        replica.watermark = Arc::new(floor);
+        replica.stored_watermark = replica.watermark.clone();
         for change in changes.into_iter().filter(|c| c.datacenter == datacenter) {
             replica.clock.observe(change.at, now);
-            replica.trials.note(&change, now);
+            replica.trials.track(&change, now);
             // Order does not matter: each change is checked against the references of all the
             // others.
-            replica.keep(change, |document, change, _| document.take_in(change, &|_| 0).0);
+            replica.insert_change(change, |document, change, _| {
+                document.merge_without_refresh(change, &|_| 0).0
+            });
         }
         let stated = seen.iter().map(|(w, seq)| (*w, *seq)).collect::<Vec<_>>();
         let logged = replica.log.keys().map(|writer| (*writer, 0)).collect::<Vec<_>>();
         for (writer, seq) in stated.into_iter().chain(logged) {
-            replica.rise(writer, seq);
+            replica.advance_vector(writer, seq);
         }
-        replica.settle_log();
-        replica.settle_doubts();
+        replica.retire_closed_writers();
+        replica.resolve_references();
         for (path, document) in &mut replica.documents {
-            document.look_at_all();
+            document.refresh_all_fields();
             if document.has_conflicts() {
                 replica.conflicted.insert(path.clone());
             }
             if !path.is_reserved() && !document.exists() {
-                replica.gone.insert(path.clone());
+                replica.removed.insert(path.clone());
             }
         }
         let _ = replica.end_trials(now);
-        replica.settle();
+        replica.trim_stable_state();
         replica.stored_seen = seen;
         replica.durable = replica.vector.clone();
-        replica.hold_again(now);
+        replica.hold_incomplete_commits(now);
         replica
     }
 
     /// Adds the stored signed heads of writers whose latest change was evicted.
     #[must_use]
-    pub fn with_tallies(mut self, tallies: impl IntoIterator<Item = Tally>) -> Self {
+    pub fn with_signed_heads(mut self, tallies: impl IntoIterator<Item = SignedHead>) -> Self {
         for tally in tallies {
-            self.take_tally(Arc::new(tally));
+            self.record_signed_head(Arc::new(tally));
         }
         self
     }
 
-    fn take_tally(&mut self, tally: Arc<Tally>) {
+    fn record_signed_head(&mut self, tally: Arc<SignedHead>) {
         let writer = tally.dot.writer;
-        let told = self.tallies.get(&writer).map_or(0, |tally| tally.dot.seq);
-        if told < tally.dot.seq && !self.floor.has_closed(&writer) {
-            self.tallies.insert(writer, tally);
+        let known_seq = self.signed_heads.get(&writer).map_or(0, |tally| tally.dot.seq);
+        if known_seq < tally.dot.seq && !self.watermark.has_closed(&writer) {
+            self.signed_heads.insert(writer, tally);
         }
     }
 
     /// Holds back every change whose commit is incomplete, to notify it when the rest arrives.
     /// After a restart it is unknown which changes were already notified.
-    fn hold_again(&mut self, now: Now) {
+    fn hold_incomplete_commits(&mut self, now: Now) {
         for (writer, log) in &self.log {
             // If the vector covers a change but not its whole commit, the change must be among its
             // writer's most recent.
@@ -367,7 +369,7 @@ impl Replica {
             let from = seen.saturating_sub(COMMIT_CHANGES_MAX as u64);
             for (seq, change) in log.range(from..) {
                 let dot = Dot { writer: *writer, seq: *seq };
-                if let Some(commit) = waits_for(change).filter(|commit| commit.last > seen) {
+                if let Some(commit) = awaited_commit(change).filter(|commit| commit.last > seen) {
                     self.held.hold(dot, commit.last, now.mono);
                     if change.path.is_reserved() {
                         self.held_records.insert(dot);
@@ -396,51 +398,58 @@ impl Replica {
         &mut self,
         change: SignedChange,
         relay: bool,
-        alone: bool,
+        notify_now: bool,
         now: Now,
     ) -> Outputs {
         if change.datacenter != self.datacenter {
             return Outputs::default();
         }
         match self.change(&change.dot).cloned() {
-            Some(held) if held.is(&change) => {
-                let shown = (alone && self.held.release(&change.dot)).then_some(change.dot);
-                let notify = self.told(&shown.into_iter().collect::<Vec<_>>());
+            Some(held) if held.is_same_change(&change) => {
+                let released = (notify_now && self.held.release(&change.dot)).then_some(change.dot);
+                let notify = self.collect_released(&released.into_iter().collect::<Vec<_>>());
                 return Outputs { notify, ..Outputs::default() };
             }
-            Some(held) if held.mark() <= change.mark() || !self.misses_values_of(&change) => {
-                if change.mark() < held.mark() && self.is_flooded_by(&change.dot.writer.node) {
+            Some(held)
+                if held.fingerprint() <= change.fingerprint()
+                    || !self.omits_live_values(&change) =>
+            {
+                if change.fingerprint() < held.fingerprint()
+                    && self.is_flooded_by(&change.dot.writer.node)
+                {
                     return Outputs { untaken: true, ..Outputs::default() };
                 }
-                return self.settle_twins(held, change, now);
+                return self.resolve_equivocation(held, change, now);
             }
-            None if self.knows(&change.dot) && !self.lacks(&change) => return Outputs::default(),
+            None if self.knows(&change.dot) && !self.is_missing(&change) => {
+                return Outputs::default();
+            }
             held => {
-                let is_flood = held.is_none() && self.has_no_room_for(&change);
-                if is_flood || self.misses_values_of(&change) {
+                let is_flood = held.is_none() && self.rejects_as_flood(&change);
+                if is_flood || self.omits_live_values(&change) {
                     return Outputs { untaken: true, ..Outputs::default() };
                 }
             }
         }
-        self.give_up_writer(&change);
-        let passed_on = relay.then(|| change.clone());
-        let mut outputs = self.accept(change, alone, now);
-        outputs.send.extend(passed_on);
+        self.retire_writer_on_rollback(&change);
+        let forwarded = relay.then(|| change.clone());
+        let mut outputs = self.accept(change, notify_now, now);
+        outputs.send.extend(forwarded);
         outputs
     }
 
     /// Returns whether a change omits values that no known change has superseded.
-    fn misses_values_of(&self, change: &SignedChange) -> bool {
-        let has_superseded = |d: &Document| d.has_superseded_what_is_left_out_of(change);
+    fn omits_live_values(&self, change: &SignedChange) -> bool {
+        let has_superseded = |d: &Document| d.supersedes_omitted_values(change);
         // System records serve as evidence, so they must never be abridged.
-        change.left_out().next().is_some()
+        change.omitted_fields().next().is_some()
             && (change.path.is_reserved()
                 || !self.document(&change.path).is_some_and(has_superseded))
     }
 
     /// Switches to a new incarnation if `change` carries our writer ID but is unknown to us. That
     /// happens when the host was rolled back to a snapshot that includes memory.
-    fn give_up_writer(&mut self, change: &SignedChange) {
+    fn retire_writer_on_rollback(&mut self, change: &SignedChange) {
         if self.writer == Some(change.dot.writer) {
             self.writer = None;
         }
@@ -449,27 +458,29 @@ impl Replica {
     /// Returns whether the writer's own signatures prove that it has written up to `dot`.
     fn has_written(&self, dot: &Dot) -> bool {
         let last = || self.log.get(&dot.writer)?.last_key_value();
-        is_seen(&self.vector, &self.floor, dot)
+        is_seen(&self.vector, &self.watermark, dot)
             || last().is_some_and(|(last, _)| *last >= dot.seq)
-            || self.tallies.get(&dot.writer).is_some_and(|tally| tally.dot.seq >= dot.seq)
+            || self.signed_heads.get(&dot.writer).is_some_and(|tally| tally.dot.seq >= dot.seq)
     }
 
     /// Returns whether a change is still needed although the vector covers it. That happens if a
     /// sync session ended without delivering the change.
-    fn lacks(&self, change: &SignedChange) -> bool {
+    fn is_missing(&self, change: &SignedChange) -> bool {
         let document = self.documents.get(&change.path);
-        !self.floor.covers(&change.dot) && document.is_none_or(|document| document.lacks(change))
+        !self.watermark.covers(&change.dot)
+            && document.is_none_or(|document| document.would_be_affected_by(change))
     }
 
     /// Adopts the peer's version vector at the end of an anti-entropy session: any change that it
     /// covers and the peer did not send is superseded. An entry is accepted only if the writer's
     /// own signatures prove it.
-    pub fn absorb(&mut self, seen: &Seen) -> Outputs {
+    pub fn absorb(&mut self, seen: &ProvenVector) -> Outputs {
         let mut outputs = Outputs::default();
-        let is_news = |tally: &&Tally| {
+        let is_news = |tally: &&SignedHead| {
             !self.has_written(&tally.dot) && !self.is_flooded_by(&tally.dot.writer.node)
         };
-        let news: Vec<&Tally> = seen.tallies.iter().filter(is_news).take(TALLIES_AT_ONCE).collect();
+        let news: Vec<&SignedHead> =
+            seen.tallies.iter().filter(is_news).take(SIGNED_HEADS_PER_SYNC).collect();
         for tally in news {
             if !self.has_written(&tally.dot) {
                 if !tally.is_signed(self.datacenter) {
@@ -477,47 +488,47 @@ impl Replica {
                 }
                 let tally = Arc::new(tally.clone());
                 outputs.commit.ops.push(StoreOp::Tally(tally.clone()));
-                self.take_tally(tally);
+                self.record_signed_head(tally);
             }
         }
         for (writer, seq) in seen.vector.iter() {
-            let is_news = *seq > self.vector.seen(writer) && !self.floor.has_closed(writer);
+            let is_news = *seq > self.vector.seen(writer) && !self.watermark.has_closed(writer);
             if is_news
                 && !self.is_flooded_by(&writer.node)
                 && self.has_written(&Dot { writer: *writer, seq: *seq })
             {
                 self.stored_seen.raise(*writer, *seq);
                 outputs.commit.ops.push(StoreOp::Seen(*writer, *seq));
-                self.rise(*writer, *seq);
-                outputs.commit.rises.push((*writer, self.vector.seen(writer)));
-                outputs.notify.extend(self.completed(*writer));
+                self.advance_vector(*writer, *seq);
+                outputs.commit.advances.push((*writer, self.vector.seen(writer)));
+                outputs.notify.extend(self.release_completed(*writer));
             }
         }
-        self.settle_doubts();
+        self.resolve_references();
         // Superseded changes that the vector now covers have become evictable.
-        self.yield_history(&mut outputs.commit);
+        self.evict_over_quota(&mut outputs.commit);
         outputs
     }
 
     /// Returns whether a peer claims to have seen changes that no signature proves. Call it after
     /// the peer's vector was [absorbed](Self::absorb).
-    pub fn is_unproven(&self, seen: &Seen) -> bool {
+    pub fn is_unproven(&self, seen: &ProvenVector) -> bool {
         let is_unproven = |(writer, seq): (&Writer, &u64)| {
             !self.has_written(&Dot { writer: *writer, seq: *seq })
                 && !self.is_flooded_by(&writer.node)
         };
-        seen.tallies.len() <= TALLIES_AT_ONCE && seen.vector.iter().any(is_unproven)
+        seen.tallies.len() <= SIGNED_HEADS_PER_SYNC && seen.vector.iter().any(is_unproven)
     }
 
     /// Releases a writer's held changes whose commits are now complete, for notification.
-    fn completed(&mut self, writer: Writer) -> Vec<SignedChange> {
-        let dots = self.held.complete(writer, self.vector.seen(&writer));
-        self.told(&dots)
+    fn release_completed(&mut self, writer: Writer) -> Vec<SignedChange> {
+        let dots = self.held.take_completed(writer, self.vector.seen(&writer));
+        self.collect_released(&dots)
     }
 
     /// Returns the changes to notify for dots that were just released. Skips changes that were
     /// superseded and evicted in the meantime.
-    fn told(&mut self, dots: &[Dot]) -> Vec<SignedChange> {
+    fn collect_released(&mut self, dots: &[Dot]) -> Vec<SignedChange> {
         for dot in dots {
             self.held_records.remove(dot);
         }
@@ -525,15 +536,15 @@ impl Replica {
     }
 
     /// Notifies the changes that have waited [`HOLD_MAX`] for the rest of their commit.
-    pub fn tell_overdue(&mut self, now: Now) -> Outputs {
-        let overdue = self.held.overdue(now.mono);
-        Outputs { notify: self.told(&overdue), ..Outputs::default() }
+    pub fn notify_overdue(&mut self, now: Now) -> Outputs {
+        let overdue = self.held.take_overdue(now.mono);
+        Outputs { notify: self.collect_released(&overdue), ..Outputs::default() }
     }
 
-    /// Returns the monotonic time at which to call [`tell_overdue`](Self::tell_overdue), or `None`
+    /// Returns the monotonic time at which to call [`notify_overdue`](Self::notify_overdue), or `None`
     /// if no change is held back.
     pub fn overdue_at(&self) -> Option<Duration> {
-        self.held.due()
+        self.held.next_deadline()
     }
 
     /// Records that a commit is durable. Commits must be reported in the order in which they were
@@ -547,49 +558,49 @@ impl Replica {
                         self.replace(change);
                     }
                 }
-                StoreOp::Forget(dot) => self.forget(dot),
+                StoreOp::Forget(dot) => self.remove_from_log(dot),
                 StoreOp::Seen(..) | StoreOp::Tally(_) | StoreOp::Cut(_) | StoreOp::Floor(_) => {}
             }
         }
-        for (writer, seq) in &commit.rises {
+        for (writer, seq) in &commit.advances {
             self.durable.raise(*writer, *seq);
         }
         for op in &commit.ops {
             if let StoreOp::Cut(cut) = op {
-                self.stored_floor = Arc::new(self.stored_floor.with(cut));
-                self.settle_log();
+                self.stored_watermark = Arc::new(self.stored_watermark.with_round(cut));
+                self.retire_closed_writers();
             }
         }
-        if self.floor.mark() == self.stored_floor.mark() {
-            self.stored_floor = self.floor.clone();
+        if self.watermark.version() == self.stored_watermark.version() {
+            self.stored_watermark = self.watermark.clone();
         }
         debug_assert!(self.durable.iter().all(|(writer, seq)| {
-            self.vector.seen(writer) >= *seq || self.floor.has_closed(writer)
+            self.vector.seen(writer) >= *seq || self.watermark.has_closed(writer)
         }));
     }
 
     /// Moves the changes of closed writers out of the log. Every member has them, so they are never
     /// sent again.
-    fn settle_log(&mut self) {
-        let floor = self.stored_floor.clone();
-        if floor.mark().cuts == 0 {
+    fn retire_closed_writers(&mut self) {
+        let floor = self.stored_watermark.clone();
+        if floor.version().cuts == 0 {
             return;
         }
         self.durable.retain(|writer, _| !floor.has_closed(writer));
         self.vector.retain(|writer, _| !floor.has_closed(writer));
-        self.tallies.retain(|writer, _| !floor.has_closed(writer));
+        self.signed_heads.retain(|writer, _| !floor.has_closed(writer));
         let closed = self.log.keys().filter(|writer| floor.has_closed(writer)).copied();
         for writer in closed.collect::<Vec<_>>() {
             let log = self.log.remove(&writer).unwrap_or_default();
             let settled = log.into_iter().map(|(seq, change)| (Dot { writer, seq }, change));
-            self.settled.extend(settled);
+            self.stable.extend(settled);
         }
     }
 
     /// Computes one side of an anti-entropy session: the changes missing from a peer with the
     /// vector `since` and the same GC watermark, and the vector that the peer may adopt once it has
     /// them. Both cover durable state only.
-    pub fn delta(&self, since: &Vector) -> (Vec<SignedChange>, Seen) {
+    pub fn delta(&self, since: &VersionVector) -> (Vec<SignedChange>, ProvenVector) {
         let mut changes = Vec::new();
         for (writer, log) in &self.log {
             let above = since.seen(writer).saturating_add(1)..;
@@ -601,24 +612,28 @@ impl Replica {
         // A peer accepts an abridged change only once it has the changes that superseded the
         // omitted values. Those are newer, so abridged changes go last, newest first.
         changes.sort_by_cached_key(|change| {
-            let is_abridged = change.left_out().next().is_some();
+            let is_abridged = change.omitted_fields().next().is_some();
             is_abridged.then_some(std::cmp::Reverse(change.stamp()))
         });
-        let is_news = |tally: &&Arc<Tally>| !since.covers(&tally.dot);
-        let tallies =
-            self.tallies.values().filter(is_news).map(|tally| Tally::clone(tally)).collect();
-        (changes, Seen { vector: self.durable.clone(), tallies })
+        let is_news = |tally: &&Arc<SignedHead>| !since.covers(&tally.dot);
+        let tallies = self
+            .signed_heads
+            .values()
+            .filter(is_news)
+            .map(|tally| SignedHead::clone(tally))
+            .collect();
+        (changes, ProvenVector { vector: self.durable.clone(), tallies })
     }
 
     /// Returns all durably stored changes.
     pub fn changes(&self) -> impl Iterator<Item = &SignedChange> {
-        let kept = self.log.values().flat_map(BTreeMap::values).chain(self.settled.values());
+        let kept = self.log.values().flat_map(BTreeMap::values).chain(self.stable.values());
         kept.filter(|change| !self.undurable.contains(&change.dot))
     }
 
     /// Applies a new change to the log and its document. If `notify_now` is set, the change is
     /// notified even if its commit is incomplete.
-    fn accept(&mut self, change: SignedChange, alone: bool, now: Now) -> Outputs {
+    fn accept(&mut self, change: SignedChange, notify_now: bool, now: Now) -> Outputs {
         self.clock.observe(change.at, now);
         let (dot, path) = (change.dot, change.path.clone());
         let mut outputs = Outputs::default();
@@ -628,7 +643,7 @@ impl Replica {
             self.undurable_records.insert(dot);
         }
 
-        match waits_for(&change).filter(|_| !alone) {
+        match awaited_commit(&change).filter(|_| !notify_now) {
             Some(commit) => {
                 self.held.hold(dot, commit.last, now.mono);
                 if path.is_reserved() {
@@ -637,48 +652,48 @@ impl Replica {
             }
             None => outputs.notify.push(change.clone()),
         }
-        self.trials.note(&change, now);
-        self.keep(change, |document, change, known| document.merge(change, known));
+        self.trials.track(&change, now);
+        self.insert_change(change, |document, change, known| document.merge(change, known));
         if self.trials.is_due(now) {
             // A trial may already have expired when it arrives.
             let ended = self.end_trials(now).ended.into_iter();
             outputs.ended.extend(ended.filter(|change| change.dot != dot));
         }
-        if self.rise(dot.writer, 0) {
-            outputs.commit.rises.push((dot.writer, self.vector.seen(&dot.writer)));
+        if self.advance_vector(dot.writer, 0) {
+            outputs.commit.advances.push((dot.writer, self.vector.seen(&dot.writer)));
         }
-        if self.doubted.contains(&path) {
-            self.settle_doubts_of(&path);
+        if self.unresolved.contains(&path) {
+            self.resolve_references_in(&path);
         }
-        outputs.notify.extend(self.completed(dot.writer));
+        outputs.notify.extend(self.release_completed(dot.writer));
         self.prune(&path, now, &mut outputs.commit);
-        self.yield_history(&mut outputs.commit);
-        self.look_at(&path);
+        self.evict_over_quota(&mut outputs.commit);
+        self.update_indexes(&path);
         outputs
     }
 
     /// Applies a change to its document with `merge`, and inserts it into the log.
-    fn keep(
+    fn insert_change(
         &mut self,
         change: SignedChange,
-        merge: impl FnOnce(&mut Document, SignedChange, &dyn Fn(&Writer) -> u64) -> Vec<Yield>,
+        merge: impl FnOnce(&mut Document, SignedChange, &dyn Fn(&Writer) -> u64) -> Vec<Evictable>,
     ) {
-        self.look_beside(&change);
-        let (vector, floor) = (&self.vector, &self.floor);
-        let known = |writer: &Writer| known(vector, floor, writer);
+        self.detect_equivocation(&change);
+        let (vector, floor) = (&self.vector, &self.watermark);
+        let known = |writer: &Writer| seen_up_to(vector, floor, writer);
         let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
         let document = self.documents.entry(change.path.clone()).or_default();
-        let (before, mark) = (document.sizes(), document.mark());
+        let (before, mark) = (document.sizes(), document.fingerprint());
         let yields = merge(document, change.clone(), &known);
-        if document.has_doubts() {
-            self.doubted.insert(change.path.clone());
+        if document.has_unresolved_references() {
+            self.unresolved.insert(change.path.clone());
         }
-        pool.moved(before, document.sizes());
-        self.contents = self.contents.wrapping_sub(mark).wrapping_add(document.mark());
-        pool.can_yield(yields);
-        self.weigh(&change, change.size_bytes(), 0);
-        if self.stored_floor.has_closed(&change.dot.writer) {
-            self.settled.insert(change.dot, change);
+        pool.update_sizes(before, document.sizes());
+        self.fingerprint = self.fingerprint.wrapping_sub(mark).wrapping_add(document.fingerprint());
+        pool.add_evictable(yields);
+        self.account_bytes(&change, change.size_bytes(), 0);
+        if self.stored_watermark.has_closed(&change.dot.writer) {
+            self.stable.insert(change.dot, change);
         } else {
             self.log.entry(change.dot.writer).or_default().insert(change.dot.seq, change);
         }
@@ -686,36 +701,36 @@ impl Replica {
 
     /// Resolves pending references for which all of the writer's changes up to the referenced one
     /// have now arrived.
-    fn settle_doubts(&mut self) {
-        let (vector, floor, documents) = (&self.vector, &self.floor, &mut self.documents);
-        self.doubted.retain(|path| {
+    fn resolve_references(&mut self) {
+        let (vector, floor, documents) = (&self.vector, &self.watermark, &mut self.documents);
+        self.unresolved.retain(|path| {
             let document = documents.get_mut(path);
             document.is_some_and(|document| {
-                document.settle_doubts(&|writer| known(vector, floor, writer));
-                document.has_doubts()
+                document.resolve_references(&|writer| seen_up_to(vector, floor, writer));
+                document.has_unresolved_references()
             })
         });
     }
 
-    /// Like [`settle_doubts`](Self::settle_doubts), for one document.
-    fn settle_doubts_of(&mut self, path: &Path) {
-        let (vector, floor) = (&self.vector, &self.floor);
+    /// Like [`resolve_references`](Self::resolve_references), for one document.
+    fn resolve_references_in(&mut self, path: &Path) {
+        let (vector, floor) = (&self.vector, &self.watermark);
         let document = self.documents.get_mut(path);
         let still = document.is_some_and(|document| {
-            document.settle_doubts(&|writer| known(vector, floor, writer));
-            document.has_doubts()
+            document.resolve_references(&|writer| seen_up_to(vector, floor, writer));
+            document.has_unresolved_references()
         });
         if !still {
-            self.doubted.remove(path);
+            self.unresolved.remove(path);
         }
     }
 
     /// Updates the sets of conflicted and removed documents for `path`.
-    fn look_at(&mut self, path: &Path) {
+    fn update_indexes(&mut self, path: &Path) {
         let document = self.documents.get(path);
         let is_gone = !path.is_reserved() && document.is_some_and(|document| !document.exists());
         let has_conflicts = document.is_some_and(|document| document.has_conflicts());
-        for (noted, is) in [(&mut self.conflicted, has_conflicts), (&mut self.gone, is_gone)] {
+        for (noted, is) in [(&mut self.conflicted, has_conflicts), (&mut self.removed, is_gone)] {
             if is {
                 noted.insert(path.clone());
             } else {
@@ -726,7 +741,7 @@ impl Replica {
 
     /// Advances a writer's vector entry to `seq`, then past any consecutive changes already in the
     /// log. Returns whether the entry changed.
-    fn rise(&mut self, writer: Writer, seq: u64) -> bool {
+    fn advance_vector(&mut self, writer: Writer, seq: u64) -> bool {
         let mut seen = self.vector.seen(&writer).max(seq);
         if let Some(log) = self.log.get(&writer) {
             while log.contains_key(&(seen + 1)) {
@@ -745,20 +760,20 @@ impl Replica {
             false => (self.limits.history_changes, self.limits.history_bytes),
         };
         // A change beyond the vector must stay, or it would look new if it arrived again.
-        let forgettable = |dot: &Dot| is_seen(&self.vector, &self.floor, dot);
+        let forgettable = |dot: &Dot| is_seen(&self.vector, &self.watermark, dot);
         let before = document.sizes();
         let forgotten = document.prune(history_changes, before_ms, history_bytes, forgettable);
         let after = document.sizes();
-        self.forget_all(path.is_reserved(), before, after, &forgotten, commit);
+        self.record_evictions(path.is_reserved(), before, after, &forgotten, commit);
     }
 
     /// Removes a change from the log once its deletion is durable. Until then peers still get the
     /// old change, because its replacement cannot be sent yet.
-    fn forget(&mut self, dot: &Dot) {
+    fn remove_from_log(&mut self, dot: &Dot) {
         let logged = self.log.get_mut(&dot.writer).and_then(|log| log.remove(&dot.seq));
-        if let Some(change) = logged.or_else(|| self.settled.remove(dot)) {
-            self.trials.forget(&change);
-            self.weigh(&change, 0, change.size_bytes());
+        if let Some(change) = logged.or_else(|| self.stable.remove(dot)) {
+            self.trials.untrack(&change);
+            self.account_bytes(&change, 0, change.size_bytes());
         }
         if self.log.get(&dot.writer).is_some_and(BTreeMap::is_empty) {
             self.log.remove(&dot.writer);
@@ -770,26 +785,27 @@ impl Replica {
     fn replace(&mut self, copy: &SignedChange) {
         let Dot { writer, seq } = &copy.dot;
         let logged = self.log.get_mut(writer).and_then(|log| log.get_mut(seq));
-        if let Some(change) =
-            logged.or_else(|| self.settled.get_mut(&copy.dot)).filter(|held| held.is(copy))
+        if let Some(change) = logged
+            .or_else(|| self.stable.get_mut(&copy.dot))
+            .filter(|held| held.is_same_change(copy))
         {
             let before = change.size_bytes();
             *change = copy.clone();
-            self.weigh(copy, copy.size_bytes(), before);
+            self.account_bytes(copy, copy.size_bytes(), before);
         }
     }
 
     /// Updates the byte counters for a change that was added, removed or abridged.
-    fn weigh(&mut self, change: &SignedChange, more: usize, less: usize) {
-        self.bytes = self.bytes + more - less;
-        if change.is_testimony() {
+    fn account_bytes(&mut self, change: &SignedChange, added: usize, removed: usize) {
+        self.bytes = self.bytes + added - removed;
+        if change.is_equivocation_evidence() {
             // Another node can provoke equivocation evidence, and could use it to make the writer
             // look like a flooder.
             return;
         }
         let node = change.dot.writer.node;
         let held = self.by_node.entry(node).or_default();
-        *held = *held + more - less;
+        *held = *held + added - removed;
         if *held == 0 {
             self.by_node.remove(&node);
         }
@@ -797,20 +813,20 @@ impl Replica {
 
     /// Returns whether a change was merged or is known to be superseded.
     pub fn knows(&self, dot: &Dot) -> bool {
-        is_seen(&self.vector, &self.floor, dot)
+        is_seen(&self.vector, &self.watermark, dot)
             || self.log.get(&dot.writer).is_some_and(|log| log.contains_key(&dot.seq))
     }
 
     /// Returns whether the change with this unverified header is durably stored. Returns `false`
     /// for a different change with the same dot, which must be verified.
-    pub fn has_stored(&self, glance: &Glance) -> bool {
+    pub fn has_stored(&self, glance: &UnverifiedHeader) -> bool {
         let dot = &glance.dot;
         let kept = self.change(dot).filter(|_| glance.datacenter == self.datacenter);
-        kept.is_some_and(|kept| glance.is_of(kept)) && !self.undurable.contains(dot)
+        kept.is_some_and(|kept| glance.matches(kept)) && !self.undurable.contains(dot)
     }
 
     /// Returns whether the change with this dot is durably stored.
-    pub fn keeps(&self, dot: &Dot) -> bool {
+    pub fn is_durable(&self, dot: &Dot) -> bool {
         self.change(dot).is_some() && !self.undurable.contains(dot)
     }
 
@@ -830,12 +846,12 @@ impl Replica {
     }
 
     /// Returns the version vector of everything merged, excluding closed writers.
-    pub fn vector(&self) -> &Vector {
+    pub fn vector(&self) -> &VersionVector {
         &self.vector
     }
 
     /// Returns the version vector of everything on disk. Only this vector may be sent to peers.
-    pub fn durable_vector(&self) -> &Vector {
+    pub fn durable_vector(&self) -> &VersionVector {
         &self.durable
     }
 
@@ -855,12 +871,12 @@ impl Replica {
             above.extend(dots.filter(|dot| !self.undurable.contains(dot)));
         }
         above.sort_unstable();
-        digest(&(self.stored_floor.mark(), &self.durable, above, self.contents))
+        digest(&(self.stored_watermark.version(), &self.durable, above, self.fingerprint))
     }
 
     /// Returns the system records with a merged change that is not notified yet, because the change
     /// is not durable or its commit is incomplete.
-    pub fn untold_records(&self) -> impl Iterator<Item = &Path> + Clone {
+    pub fn unnotified_records(&self) -> impl Iterator<Item = &Path> + Clone {
         let paths = self.undurable_records.iter().chain(&self.held_records);
         paths.filter_map(|dot| Some(&self.change(dot)?.path))
     }
@@ -869,23 +885,23 @@ impl Replica {
     /// whose last commit failed, so that no change is notified twice. `unnotified` lists the
     /// changes that `before` had output but that were never delivered. Returns the changes that can
     /// be notified now.
-    fn take_over(&mut self, before: &Self, unsaid: &BTreeSet<Dot>) -> Vec<SignedChange> {
-        self.agreements = before.agreements + 1;
-        let mut untold = Vec::new();
+    fn resume_from(&mut self, before: &Self, unnotified: &BTreeSet<Dot>) -> Vec<SignedChange> {
+        self.gc_rounds = before.gc_rounds + 1;
+        let mut to_notify = Vec::new();
         for (writer, log) in &before.log {
             for seq in log.keys() {
                 let dot = Dot { writer: *writer, seq: *seq };
-                let is_pending = before.held.holds(&dot) || before.undurable.contains(&dot);
-                let was_told = !is_pending && !unsaid.contains(&dot);
-                if was_told {
+                let is_pending = before.held.contains(&dot) || before.undurable.contains(&dot);
+                let was_notified = !is_pending && !unnotified.contains(&dot);
+                if was_notified {
                     self.held.release(&dot);
                     self.held_records.remove(&dot);
-                } else if !self.held.holds(&dot) {
-                    untold.extend(self.change(&dot).cloned());
+                } else if !self.held.contains(&dot) {
+                    to_notify.extend(self.change(&dot).cloned());
                 }
             }
         }
-        untold
+        to_notify
     }
 
     /// Returns the total size of the changes in the log. An evicted change counts until its
@@ -903,21 +919,21 @@ impl Replica {
     /// ([`Path::begins_with`]), in path order. System records are included only if the prefix
     /// selects them.
     pub fn documents(&self, prefix: &str) -> impl Iterator<Item = (&Path, &Document)> {
-        self.kept_documents(prefix).filter(|(_, document)| document.exists())
+        self.stored_documents(prefix).filter(|(_, document)| document.exists())
     }
 
     /// Returns the number of settings that [`documents`](Self::documents) would yield, without
     /// visiting each.
     pub fn count(&self) -> usize {
-        let reserved = self.kept_documents("@").count();
-        self.documents.len() - reserved - self.gone.len()
+        let reserved = self.stored_documents("@").count();
+        self.documents.len() - reserved - self.removed.len()
     }
 
     /// Like [`documents`](Self::documents), but includes removed documents whose history is still
     /// stored.
-    pub fn kept_documents(&self, prefix: &str) -> impl Iterator<Item = (&Path, &Document)> {
+    pub fn stored_documents(&self, prefix: &str) -> impl Iterator<Item = (&Path, &Document)> {
         let reserved = prefix.starts_with('@');
-        let from = composed(prefix).into_owned();
+        let from = to_nfc(prefix).into_owned();
         let beginning = self.documents.range::<str, _>((
             std::ops::Bound::Included(from.as_str()),
             std::ops::Bound::Unbounded,
@@ -938,33 +954,33 @@ impl Replica {
     /// Returns the change with this dot, if it is stored.
     pub fn change(&self, dot: &Dot) -> Option<&SignedChange> {
         let logged = self.log.get(&dot.writer).and_then(|log| log.get(&dot.seq));
-        logged.or_else(|| self.settled.get(dot))
+        logged.or_else(|| self.stable.get(dot))
     }
 }
 
 /// Returns the sequence number up to which all of a writer's changes have arrived or are known to
 /// be superseded.
-fn known(vector: &Vector, floor: &Floor, writer: &Writer) -> u64 {
+fn seen_up_to(vector: &VersionVector, floor: &GcWatermark, writer: &Writer) -> u64 {
     if floor.has_closed(writer) { u64::MAX } else { vector.seen(writer) }
 }
 
 /// Maximum number of signed heads verified per sync session. The next session continues with the
 /// rest.
-const TALLIES_AT_ONCE: usize = 512;
+const SIGNED_HEADS_PER_SYNC: usize = 512;
 
 /// Returns whether all of the writer's changes up to `dot` were seen.
-fn is_seen(vector: &Vector, floor: &Floor, dot: &Dot) -> bool {
+fn is_seen(vector: &VersionVector, floor: &GcWatermark, dot: &Dot) -> bool {
     vector.covers(dot) || floor.has_closed(&dot.writer)
 }
 
 /// Returns the commit that must be complete before `change` is notified. Returns `None` for a
 /// standalone change, and for one that terminates a record (such as a member's removal), which
 /// takes effect immediately.
-fn waits_for(change: &Change) -> Option<CommitRange> {
-    change.commit.filter(|_| !ends_something(change))
+fn awaited_commit(change: &Change) -> Option<CommitRange> {
+    change.commit.filter(|_| !terminates_record(change))
 }
 
 /// Returns whether a change terminates a membership, an invitation or another system record.
-fn ends_something(change: &Change) -> bool {
+fn terminates_record(change: &Change) -> bool {
     change.path.is_reserved() && ENDING_FIELDS.iter().any(|field| change.set.contains_key(*field))
 }

@@ -23,7 +23,7 @@ use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 
-use super::recent::Recent;
+use super::intern::InternCache;
 
 /// Maximum length of a path, in bytes.
 pub const PATH_BYTES_MAX: usize = 512;
@@ -115,7 +115,7 @@ impl Path {
     /// # Errors
     /// [`NameError`], which says how to correct the path.
     pub fn setting(text: &str) -> Result<Self, NameError> {
-        let path = composed(text).parse::<Self>()?;
+        let path = to_nfc(text).parse::<Self>()?;
         if path.is_reserved() { Err(NameError::Reserved) } else { Ok(path) }
     }
 
@@ -126,7 +126,7 @@ impl Path {
     }
 
     /// Returns whether this is the path of a member's record.
-    pub(super) fn is_of_member(&self) -> bool {
+    pub(super) fn is_member_record(&self) -> bool {
         self.as_str().starts_with("@member/")
     }
 
@@ -144,7 +144,7 @@ impl Path {
     /// and `gateway/lan`, while `storage/` matches only paths below `storage`. The empty prefix
     /// matches every path.
     pub fn begins_with(&self, prefix: &str) -> bool {
-        self.0.starts_with(&*composed(prefix))
+        self.0.starts_with(&*to_nfc(prefix))
     }
 
     /// Returns whether this path equals `other` or is a descendant of it: `web/a` is below `web`,
@@ -181,7 +181,7 @@ impl Serialize for Path {
 
 impl<'de> Deserialize<'de> for Path {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Name(PhantomData))
+        deserializer.deserialize_str(NameVisitor(PhantomData))
     }
 }
 
@@ -203,7 +203,7 @@ pub struct Field(Arc<str>);
 
 thread_local! {
     /// Interning cache, because many documents use the same field names.
-    static NAMES: RefCell<Recent<Field>> = const { RefCell::new(Recent::new()) };
+    static NAMES: RefCell<InternCache<Field>> = const { RefCell::new(InternCache::new()) };
 }
 
 impl Field {
@@ -213,7 +213,7 @@ impl Field {
     /// # Errors
     /// [`NameError`], which says how to correct the name.
     pub fn named(text: &str) -> Result<Self, NameError> {
-        composed(text).parse()
+        to_nfc(text).parse()
     }
 
     /// Returns the name as a string.
@@ -230,7 +230,7 @@ impl FromStr for Field {
             check(text, "the field name", FIELD_BYTES_MAX, |_| false)?;
             Ok(Self(text.into()))
         };
-        NAMES.with_borrow_mut(|names| names.find_or(|known| known.as_str() == text, new))
+        NAMES.with_borrow_mut(|names| names.get_or_try_insert(|known| known.as_str() == text, new))
     }
 }
 
@@ -248,7 +248,7 @@ impl Serialize for Field {
 
 impl<'de> Deserialize<'de> for Field {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Name(PhantomData))
+        deserializer.deserialize_str(NameVisitor(PhantomData))
     }
 }
 
@@ -265,9 +265,9 @@ impl fmt::Display for Field {
 }
 
 /// A serde visitor that parses a path or field name without an intermediate copy.
-struct Name<T>(PhantomData<T>);
+struct NameVisitor<T>(PhantomData<T>);
 
-impl<T: FromStr<Err = NameError>> Visitor<'_> for Name<T> {
+impl<T: FromStr<Err = NameError>> Visitor<'_> for NameVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -286,14 +286,14 @@ impl<T: FromStr<Err = NameError>> Visitor<'_> for Name<T> {
 }
 
 /// Normalizes a string to NFC, the form of all paths and field names.
-pub fn composed(text: &str) -> Cow<'_, str> {
-    match is_composed(text) {
+pub fn to_nfc(text: &str) -> Cow<'_, str> {
+    match is_nfc(text) {
         true => Cow::Borrowed(text),
         false => Cow::Owned(text.nfc().collect()),
     }
 }
 
-fn is_composed(text: &str) -> bool {
+fn is_nfc(text: &str) -> bool {
     text.is_ascii()
         || match is_nfc_quick(text.chars()) {
             IsNormalized::Yes => true,
@@ -315,7 +315,7 @@ fn check(
         return Err(NameError::TooLong { what, found: text.len(), bound });
     }
     // A combining mark may only follow a letter, a digit or another mark.
-    let mut bears = false;
+    let mut mark_allowed = false;
     for found in text.chars() {
         let wrong = |error: fn(&'static str, String, char) -> NameError| {
             Err(error(what, text.to_owned(), found))
@@ -325,7 +325,7 @@ fn check(
         }
         let is_letter = found.is_alphanumeric();
         if !is_letter && is_mark(found) {
-            if !bears {
+            if !mark_allowed {
                 return wrong(|what, text, found| NameError::Mark { what, text, found });
             }
             continue;
@@ -333,9 +333,9 @@ fn check(
         if !(is_letter || "._-:+=,~@".contains(found) || also(found)) {
             return wrong(|what, text, found| NameError::Character { what, text, found });
         }
-        bears = is_letter;
+        mark_allowed = is_letter;
     }
-    if is_composed(text) { Ok(()) } else { Err(NameError::NotComposed(what, text.to_owned())) }
+    if is_nfc(text) { Ok(()) } else { Err(NameError::NotComposed(what, text.to_owned())) }
 }
 
 #[cfg(test)]
@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_has_parts() {
+    fn setting_paths_are_validated() {
         for good in ["storage/nas1", "users/root@pam", "options", "網路/br0", "a.b/..c"] {
             assert!(Path::setting(good).is_ok(), "{good}");
         }
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_at_or_below_a_path_has_all_its_parts() {
+    fn is_at_or_below_matches_whole_segments() {
         let path = |text: &str| text.parse::<Path>().unwrap();
         for (text, is) in [("web", true), ("web/a", true), ("webmail", false), ("we", false)] {
             assert_eq!(path(text).is_at_or_below(&path("web")), is, "{text}");
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_begins_with_its_first_letters_and_not_with_whole_parts_only() {
+    fn begins_with_matches_partial_segments() {
         let path = Path::setting("storage/caf\u{e9}1").unwrap();
         for start in ["", "s", "stor", "storage", "storage/", "storage/cafe\u{301}", path.as_str()]
         {
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_of_any_script_with_its_marks() {
+    fn names_accept_any_script() {
         for good in [
             "ห้องเซิร์ฟเวอร์/ตู้1",
             "सर्वर/दिल्ली",
@@ -384,14 +384,14 @@ mod tests {
             "한글/서버",
         ] {
             let path = Path::setting(good).unwrap_or_else(|error| panic!("{error}"));
-            assert_eq!(path.as_str(), &*composed(good));
+            assert_eq!(path.as_str(), &*to_nfc(good));
             let field = good.split('/').next().unwrap();
-            assert_eq!(Field::named(field).unwrap().as_str(), &*composed(field));
+            assert_eq!(Field::named(field).unwrap().as_str(), &*to_nfc(field));
         }
     }
 
     #[test]
-    fn what_reads_as_one_name_is_one_name() {
+    fn equivalent_names_are_equal() {
         assert_eq!(Path::setting("caf\u{e9}"), Path::setting("cafe\u{301}"));
         assert_eq!(Field::named("\u{212b}"), Field::named("A\u{30a}"));
         // Two marks in either order.
@@ -401,7 +401,7 @@ mod tests {
     /// A name from a peer is accepted unchanged or rejected. If nodes normalized it differently,
     /// they would end up with different documents.
     #[test]
-    fn a_name_from_elsewhere_that_is_not_composed_is_refused() {
+    fn non_nfc_name_from_a_peer_is_rejected() {
         for apart in ["cafe\u{301}", "q\u{307}\u{323}", "\u{1100}\u{1161}"] {
             let error = apart.parse::<Path>().unwrap_err();
             assert!(matches!(error, NameError::NotComposed(..)), "{error}");
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn what_shows_nothing_is_refused_by_its_number() {
+    fn invisible_characters_are_rejected_by_code_point() {
         for invisible in [
             '\u{ad}',
             '\u{34f}',
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn controls_private_characters_and_those_that_are_none_are_refused() {
+    fn control_private_use_and_noncharacters_are_rejected() {
         for bad in [
             '\0',
             '\n',
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_needs_a_letter_to_bear_it() {
+    fn combining_mark_needs_a_base_character() {
         for bad in ["\u{301}a", "a/\u{301}b", "a.\u{e48}"] {
             assert!(matches!(Path::setting(bad), Err(NameError::Mark { .. })), "{bad:?}");
         }
@@ -468,18 +468,18 @@ mod tests {
 
     /// NFC expands U+FB2C into a letter and two marks, which all count towards the limit.
     #[test]
-    fn the_bound_holds_for_the_composed_name() {
+    fn length_limit_applies_after_normalization() {
         let apart = "e\u{301}".repeat(200);
-        assert_eq!((apart.len(), composed(&apart).len()), (600, 400));
+        assert_eq!((apart.len(), to_nfc(&apart).len()), (600, 400));
         assert!(Path::setting(&apart).is_ok());
         let grows = "\u{fb2c}".repeat(100);
-        assert_eq!((grows.len(), composed(&grows).len()), (300, 600));
+        assert_eq!((grows.len(), to_nfc(&grows).len()), (300, 600));
         assert!(matches!(Path::setting(&grows), Err(NameError::TooLong { found: 600, .. })));
         assert!(matches!(Field::named(&"e\u{301}".repeat(65)), Err(NameError::TooLong { .. })));
     }
 
     #[test]
-    fn a_field_has_no_slash() {
+    fn field_name_rejects_slash() {
         assert!("server".parse::<Field>().is_ok());
         assert!("a/b".parse::<Field>().is_err());
     }

@@ -1,5 +1,5 @@
 //! The multi-value register behind each field of a document ([`Register`]), and the
-//! reference-counted history entry of a change ([`Kept`]).
+//! reference-counted history entry of a change ([`TrackedChange`]).
 
 use std::ops::{Deref, DerefMut};
 use std::slice;
@@ -8,22 +8,22 @@ use std::sync::LazyLock;
 use super::change::{Change, SignedChange, Stamp};
 use super::path::Field;
 use super::sizes::{Role, Sizes};
-use super::vector::{Dot, Vector, Writer};
+use super::vector::{Dot, VersionVector, Writer};
 
 /// Maximum distance, in sequence numbers, by which a reference that a write passes on may lie ahead
 /// of the changes received.
 const AHEAD_MAX: u64 = 4096;
 
 /// Maximum number of unresolved references stored per register.
-const DOUBTS_MAX: usize = 4096;
+const UNRESOLVED_MAX: usize = 4096;
 
 /// Maximum number of unresolved references that a write passes on.
-const DOUBTS_NAMED_MAX: usize = 64;
+const UNRESOLVED_PER_WRITE_MAX: usize = 64;
 
 /// How much of a register's causal context a write includes. Peers reject changes with too many
 /// references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Extent {
+pub(super) enum ContextScope {
     /// The full context.
     All,
     /// At most this many of the newest siblings. The other siblings remain as conflicts, and a node
@@ -33,25 +33,25 @@ pub(super) enum Extent {
 
 /// References to changes that have not arrived, as `(referencing change, referenced change)`.
 /// Almost always empty.
-type Doubts = Option<Box<Vec<(Dot, Dot)>>>;
+type UnresolvedRefs = Option<Box<Vec<(Dot, Dot)>>>;
 
 /// The part of a document that a register represents.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Part<'f> {
+pub(super) enum RegisterKind<'f> {
     Field(&'f Field),
     /// Removals that no other change has seen.
     Removals,
     /// Removals that no other removal has replaced.
-    Tombs,
+    Tombstones,
 }
 
-impl Part<'_> {
+impl RegisterKind<'_> {
     /// Returns the dots that `change` references for this register.
-    fn named_by<'c>(&self, change: &'c Change) -> &'c [Dot] {
+    fn references_of<'c>(&self, change: &'c Change) -> &'c [Dot] {
         let named = match self {
             Self::Field(field) => change.based_on.get(*field),
             Self::Removals => Some(&change.removals_seen),
-            Self::Tombs => Some(change.takes_over.as_ref().unwrap_or(&change.removals_seen)),
+            Self::Tombstones => Some(change.takes_over.as_ref().unwrap_or(&change.removals_seen)),
         };
         named.map_or(&[], |named| named)
     }
@@ -64,16 +64,16 @@ pub(super) struct Register {
     siblings: Siblings,
     /// The causal context: for each writer, the latest sequence number that the merged changes had
     /// seen in this register, which implies the earlier ones. Invariant: it covers no sibling.
-    seen: Vector,
+    seen: VersionVector,
     /// References to changes that have not arrived yet.
-    doubts: Doubts,
+    unresolved: UnresolvedRefs,
     /// JSON size of the field including its name; 0 if it is not live.
-    pub(super) shown_bytes: u32,
+    pub(super) json_bytes: u32,
 }
 
 impl Register {
     /// Adds a change as a sibling, unless it is already superseded. Returns whether it was added.
-    pub(super) fn insert(&mut self, change: &SignedChange, part: Part) -> bool {
+    pub(super) fn insert(&mut self, change: &SignedChange, part: RegisterKind) -> bool {
         if self.has_seen(change, part) {
             return false;
         }
@@ -108,7 +108,7 @@ impl Register {
     }
 
     /// Replaces a sibling with its abridged copy.
-    pub(super) fn take_abridged(&mut self, change: &SignedChange) {
+    pub(super) fn replace_with_abridged(&mut self, change: &SignedChange) {
         let whole = self.siblings.iter_mut().filter(|sibling| sibling.dot == change.dot);
         whole.for_each(|whole| *whole = change.clone());
     }
@@ -119,17 +119,17 @@ impl Register {
     }
 
     /// Returns whether the change with this dot is a sibling.
-    pub(super) fn holds(&self, dot: &Dot) -> bool {
+    pub(super) fn has_sibling(&self, dot: &Dot) -> bool {
         self.siblings.iter().any(|sibling| sibling.dot == *dot)
     }
 
     /// Returns whether a merged change supersedes `change` in this register.
-    pub(super) fn has_seen(&self, change: &Change, part: Part) -> bool {
-        let doubts = self.doubts.iter().flat_map(|doubts| doubts.iter());
+    pub(super) fn has_seen(&self, change: &Change, part: RegisterKind) -> bool {
+        let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
         let had_seen = |(by, named): &(Dot, Dot)| {
-            named.stands_for(&change.dot) && !part.named_by(change).iter().any(|d| d.stands_for(by))
+            named.covers(&change.dot) && !part.references_of(change).iter().any(|d| d.covers(by))
         };
-        self.seen.covers(&change.dot) || doubts.into_iter().any(had_seen)
+        self.seen.covers(&change.dot) || pending.into_iter().any(had_seen)
     }
 
     /// Records that `by` has seen the dots `seen`, and removes and returns the siblings that it
@@ -141,20 +141,20 @@ impl Register {
         &mut self,
         by: &Change,
         seen: &[Dot],
-        part: Part,
+        part: RegisterKind,
         known: &dyn Fn(&Writer) -> u64,
     ) -> Vec<Stamp> {
         for dot in seen {
-            let come = known(&dot.writer).min(dot.seq);
-            self.seen.raise(dot.writer, come);
-            let doubts = self.doubts.as_ref().map_or(0, |doubts| doubts.len());
-            if come < dot.seq && doubts < DOUBTS_MAX {
-                self.doubts.get_or_insert_default().push((by.dot, *dot));
+            let received = known(&dot.writer).min(dot.seq);
+            self.seen.raise(dot.writer, received);
+            let pending = self.unresolved.as_ref().map_or(0, |pending| pending.len());
+            if received < dot.seq && pending < UNRESOLVED_MAX {
+                self.unresolved.get_or_insert_default().push((by.dot, *dot));
             }
         }
         let superseded = |sibling: &&SignedChange| {
-            seen.iter().any(|dot| dot.stands_for(&sibling.dot))
-                && !part.named_by(sibling).iter().any(|dot| dot.stands_for(&by.dot))
+            seen.iter().any(|dot| dot.covers(&sibling.dot))
+                && !part.references_of(sibling).iter().any(|dot| dot.covers(&by.dot))
         };
         let gone: Vec<_> = self.siblings.iter().filter(superseded).map(|s| s.stamp()).collect();
         if !gone.is_empty() {
@@ -165,53 +165,56 @@ impl Register {
     }
 
     /// Returns whether a change references others that have not arrived.
-    pub(super) fn has_doubts(&self) -> bool {
-        self.doubts.is_some()
+    pub(super) fn has_unresolved_references(&self) -> bool {
+        self.unresolved.is_some()
     }
 
     /// Returns whether a change references changes of `writer` that have not arrived.
-    pub(super) fn doubts(&self, writer: &Writer) -> bool {
-        self.doubts.iter().flat_map(|doubts| doubts.iter()).any(|(_, dot)| dot.writer == *writer)
+    pub(super) fn has_unresolved_references_to(&self, writer: &Writer) -> bool {
+        self.unresolved
+            .iter()
+            .flat_map(|pending| pending.iter())
+            .any(|(_, dot)| dot.writer == *writer)
     }
 
     /// Accepts the references to each writer up to the sequence number to which all of its changes
     /// have arrived.
-    pub(super) fn settle_doubts(&mut self, known: &dyn Fn(&Writer) -> u64) {
-        let Some(doubts) = &mut self.doubts else { return };
-        doubts.retain(|(_, named)| {
-            let come = known(&named.writer).min(named.seq);
-            self.seen.raise(named.writer, come);
-            come < named.seq
+    pub(super) fn resolve_references(&mut self, known: &dyn Fn(&Writer) -> u64) {
+        let Some(pending) = &mut self.unresolved else { return };
+        pending.retain(|(_, named)| {
+            let received = known(&named.writer).min(named.seq);
+            self.seen.raise(named.writer, received);
+            received < named.seq
         });
-        if doubts.is_empty() {
-            self.doubts = None;
+        if pending.is_empty() {
+            self.unresolved = None;
         }
     }
 
     /// Returns whether the causal context is empty.
-    pub(super) fn has_seen_nothing(&self) -> bool {
-        self.seen.is_empty() && self.doubts.is_none()
+    pub(super) fn has_empty_context(&self) -> bool {
+        self.seen.is_empty() && self.unresolved.is_none()
     }
 
     /// Removes the dots that satisfy `is_stable` from the causal context.
-    pub(super) fn forget_seen(&mut self, is_settled: impl Fn(&Dot) -> bool) {
-        self.seen.retain(|writer, seq| !is_settled(&Dot { writer: *writer, seq }));
-        self.doubts.take_if(|doubts| {
-            doubts.retain(|(_, named)| !is_settled(named));
-            doubts.is_empty()
+    pub(super) fn trim_context(&mut self, is_stable: impl Fn(&Dot) -> bool) {
+        self.seen.retain(|writer, seq| !is_stable(&Dot { writer: *writer, seq }));
+        self.unresolved.take_if(|pending| {
+            pending.retain(|(_, named)| !is_stable(named));
+            pending.is_empty()
         });
     }
 
     /// Adds a dot to the causal context, unless it is a sibling.
     pub(super) fn note_seen(&mut self, dot: &Dot) {
-        if !self.holds(dot) {
+        if !self.has_sibling(dot) {
             self.seen.raise(dot.writer, dot.seq);
         }
     }
 
     /// Removes a sibling without superseding it. Returns whether it was present.
-    pub(super) fn take_out(&mut self, dot: &Dot) -> bool {
-        let held = self.holds(dot);
+    pub(super) fn remove_sibling(&mut self, dot: &Dot) -> bool {
+        let held = self.has_sibling(dot);
         if held {
             let stay = self.siblings.iter().filter(|sibling| sibling.dot != *dot);
             self.siblings = stay.cloned().collect();
@@ -221,22 +224,26 @@ impl Register {
 
     /// Returns whether the register has neither siblings nor a causal context.
     pub(super) fn is_empty(&self) -> bool {
-        self.siblings.is_empty() && self.has_seen_nothing()
+        self.siblings.is_empty() && self.has_empty_context()
     }
 
     /// Returns the causal context for a new write: the latest change of each writer to this
     /// register.
-    pub(super) fn dots(&self, known: &dyn Fn(&Writer) -> u64, extent: Extent) -> Box<[Dot]> {
+    pub(super) fn causal_context(
+        &self,
+        known: &dyn Fn(&Writer) -> u64,
+        extent: ContextScope,
+    ) -> Box<[Dot]> {
         let (mut seen, most) = match extent {
-            Extent::All => (self.seen.clone(), usize::MAX),
-            Extent::Siblings(most) => (Vector::default(), most),
+            ContextScope::All => (self.seen.clone(), usize::MAX),
+            ContextScope::Siblings(most) => (VersionVector::default(), most),
         };
         // Include changes that are still in transit, but not implausible sequence numbers.
-        let doubts = self.doubts.iter().flat_map(|doubts| doubts.iter());
-        let doubts = doubts.filter(|_| extent == Extent::All);
+        let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
+        let pending = pending.filter(|_| extent == ContextScope::All);
         let plausible =
             |(_, named): &&(Dot, Dot)| named.seq <= known(&named.writer).saturating_add(AHEAD_MAX);
-        for (_, Dot { writer, seq }) in doubts.filter(plausible).take(DOUBTS_NAMED_MAX) {
+        for (_, Dot { writer, seq }) in pending.filter(plausible).take(UNRESOLVED_PER_WRITE_MAX) {
             seen.raise(*writer, *seq);
         }
         for sibling in self.siblings().iter().rev().take(most) {
@@ -294,9 +301,9 @@ impl DerefMut for Siblings {
 
 /// A register that is allocated on first mutation, because most documents never use it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RareRegister(Option<Box<Register>>);
+pub(super) struct LazyRegister(Option<Box<Register>>);
 
-impl Deref for RareRegister {
+impl Deref for LazyRegister {
     type Target = Register;
 
     fn deref(&self) -> &Register {
@@ -305,7 +312,7 @@ impl Deref for RareRegister {
     }
 }
 
-impl DerefMut for RareRegister {
+impl DerefMut for LazyRegister {
     fn deref_mut(&mut self) -> &mut Register {
         self.0.get_or_insert_default()
     }
@@ -314,7 +321,7 @@ impl DerefMut for RareRegister {
 /// A stored change with its reference counts. Invariant: `values` plus `marks` is the number of
 /// registers in which the change is a sibling.
 #[derive(Debug, Clone)]
-pub(super) struct Kept {
+pub(super) struct TrackedChange {
     pub(super) change: SignedChange,
     /// Number of fields in which the change is a sibling that sets a value, whether current or
     /// conflicting.
@@ -322,22 +329,23 @@ pub(super) struct Kept {
     /// Number of registers in which the change is a sibling that deletes the field or the document.
     marks: u32,
     /// Size of the superseded values that could be omitted.
-    idle_bytes: u32,
+    omittable_bytes: u32,
     /// Whether the change is a trial that has expired on this node.
-    pub(super) is_over: bool,
+    pub(super) is_expired: bool,
 }
 
-impl Kept {
+impl TrackedChange {
     /// Creates an entry that no register references yet.
     pub(super) fn new(change: SignedChange) -> Self {
-        let idle_bytes = change.set.keys().map(|field| weight(&change, field)).sum();
-        Self { change, values: 0, marks: 0, idle_bytes, is_over: false }
+        let omittable_bytes =
+            change.set.keys().map(|field| omittable_bytes_u32(&change, field)).sum();
+        Self { change, values: 0, marks: 0, omittable_bytes, is_expired: false }
     }
 
     pub(super) fn role(&self) -> Role {
         match (self.values, self.marks) {
             (0, 0) => Role::History,
-            (0, _) => Role::Marker,
+            (0, _) => Role::Tombstone,
             _ => Role::Live,
         }
     }
@@ -348,60 +356,60 @@ impl Kept {
         let size = self.change.size_bytes();
         // Two changes with the same stamp, which no honest writer produces, could inflate the
         // count.
-        let idle = size.min(self.idle_bytes as usize);
+        let idle = size.min(self.omittable_bytes as usize);
         let mut sizes = Sizes { history: idle, ..Sizes::default() };
-        *sizes.of(self.role()) += size - idle;
+        *sizes.category_mut(self.role()) += size - idle;
         sizes
     }
 
     /// Returns whether the change is still a sibling but has superseded values that can be omitted.
     pub(super) fn can_be_abridged(&self) -> bool {
-        self.role() != Role::History && self.idle_bytes > 0
+        self.role() != Role::History && self.omittable_bytes > 0
     }
 
     /// Replaces the change with its abridged copy.
     pub(super) fn abridge(&mut self, abridged: SignedChange) {
-        (self.change, self.idle_bytes) = (abridged, 0);
+        (self.change, self.omittable_bytes) = (abridged, 0);
     }
 
     /// Records that the change became a sibling of `field`, or of a removal register if `field` is
     /// `None`.
-    pub(super) fn hold(&mut self, field: Option<&Field>) {
-        *self.count(field) += 1;
-        let needed = field.map_or(0, |field| weight(&self.change, field));
-        self.idle_bytes = self.idle_bytes.saturating_sub(needed);
+    pub(super) fn acquire(&mut self, field: Option<&Field>) {
+        *self.ref_count_mut(field) += 1;
+        let needed = field.map_or(0, |field| omittable_bytes_u32(&self.change, field));
+        self.omittable_bytes = self.omittable_bytes.saturating_sub(needed);
     }
 
     /// Records that the change is no longer a sibling in that register.
-    pub(super) fn let_go(&mut self, field: Option<&Field>) {
-        let count = self.count(field);
+    pub(super) fn release(&mut self, field: Option<&Field>) {
+        let count = self.ref_count_mut(field);
         *count = count.saturating_sub(1);
-        let idle = field.map_or(0, |field| weight(&self.change, field));
-        self.idle_bytes = self.idle_bytes.saturating_add(idle);
+        let idle = field.map_or(0, |field| omittable_bytes_u32(&self.change, field));
+        self.omittable_bytes = self.omittable_bytes.saturating_add(idle);
     }
 
     /// Returns how many live bytes would be freed by overwriting `fields`, in which the change is a
     /// sibling.
-    pub(super) fn freed_without(&self, fields: &[&Field]) -> usize {
-        let values = || fields.iter().filter(|field| self.change.gives(field));
+    pub(super) fn bytes_freed_by_overwriting(&self, fields: &[&Field]) -> usize {
+        let values = || fields.iter().filter(|field| self.change.sets_or_restores(field));
         match self.role() {
             Role::Live if self.values as usize <= values().count() => self.sizes().live,
-            Role::Live => values().map(|field| self.change.weight(field)).sum(),
-            Role::Marker | Role::History => 0,
+            Role::Live => values().map(|field| self.change.omittable_bytes(field)).sum(),
+            Role::Tombstone | Role::History => 0,
         }
     }
 
     /// Returns the reference count that applies to `field`, or to a removal register if `field` is
     /// `None`.
-    fn count(&mut self, field: Option<&Field>) -> &mut u32 {
-        match field.is_some_and(|field| self.change.gives(field)) {
+    fn ref_count_mut(&mut self, field: Option<&Field>) -> &mut u32 {
+        match field.is_some_and(|field| self.change.sets_or_restores(field)) {
             true => &mut self.values,
             false => &mut self.marks,
         }
     }
 }
 
-/// Returns [`SignedChange::weight`] as a `u32`. Changes are far smaller than 4 GB.
-fn weight(change: &SignedChange, field: &Field) -> u32 {
-    change.weight(field) as u32
+/// Returns [`SignedChange::omittable_bytes`] as a `u32`. Changes are far smaller than 4 GB.
+fn omittable_bytes_u32(change: &SignedChange, field: &Field) -> u32 {
+    change.omittable_bytes(field) as u32
 }

@@ -8,7 +8,7 @@ pub(super) enum Role {
     /// It has a current or conflicting value.
     Live,
     /// It only deletes a field or the document.
-    Marker,
+    Tombstone,
     /// It is fully superseded.
     History,
 }
@@ -46,10 +46,10 @@ impl Sizes {
         self.live + self.markers + self.history
     }
 
-    pub(super) fn of(&mut self, role: Role) -> &mut usize {
+    pub(super) fn category_mut(&mut self, role: Role) -> &mut usize {
         match role {
             Role::Live => &mut self.live,
-            Role::Marker => &mut self.markers,
+            Role::Tombstone => &mut self.markers,
             Role::History => &mut self.history,
         }
     }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Size at which a mutated map switches to a tree. This bounds the entries moved by an insertion or
 /// removal.
-const FEW_MAX: usize = 64;
+const SLICE_LEN_MAX: usize = 64;
 
 /// An ordered map optimized for few entries. It behaves like a `BTreeMap`, and insertions stay fast
 /// with many entries.
@@ -25,8 +25,8 @@ pub struct SmallMap<K, V>(Entries<K, V>);
 #[derive(Clone)]
 enum Entries<K, V> {
     /// A slice sorted by key. A map that is built in one step may have any length.
-    Row(Box<[(K, V)]>),
-    /// Used once a map with [`FEW_MAX`] or more entries is mutated.
+    Slice(Box<[(K, V)]>),
+    /// Used once a map with [`SLICE_LEN_MAX`] or more entries is mutated.
     #[expect(
         clippy::box_collection,
         reason = "most maps are slices, and boxing keeps the enum small"
@@ -38,7 +38,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Returns the number of entries.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Entries::Row(row) => row.len(),
+            Entries::Slice(row) => row.len(),
             Entries::Tree(tree) => tree.len(),
         }
     }
@@ -62,8 +62,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match &self.0 {
-            Entries::Row(row) => {
-                let (key, value) = &row[place(row, key).ok()?];
+            Entries::Slice(row) => {
+                let (key, value) = &row[search(row, key).ok()?];
                 Some((key, value))
             }
             Entries::Tree(tree) => tree.get_key_value(key),
@@ -83,7 +83,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match &mut self.0 {
-            Entries::Row(row) => place(row, key).ok().map(|at| &mut row[at].1),
+            Entries::Slice(row) => search(row, key).ok().map(|at| &mut row[at].1),
             Entries::Tree(tree) => tree.get_mut(key),
         }
     }
@@ -102,9 +102,9 @@ impl<K: Ord, V> SmallMap<K, V> {
 
     /// Inserts a value and returns the previous one.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        match self.changing() {
+        match self.entries_for_resize() {
             Entries::Tree(tree) => tree.insert(key, value),
-            Entries::Row(row) => match place(row, &key) {
+            Entries::Slice(row) => match search(row, &key) {
                 Ok(at) => Some(mem::replace(&mut row[at].1, value)),
                 Err(at) => {
                     let mut entries = mem::take(row).into_vec();
@@ -122,10 +122,10 @@ impl<K: Ord, V> SmallMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        match self.changing() {
+        match self.entries_for_resize() {
             Entries::Tree(tree) => tree.remove(key),
-            Entries::Row(row) => {
-                let at = place(row, key).ok()?;
+            Entries::Slice(row) => {
+                let at = search(row, key).ok()?;
                 let mut entries = mem::take(row).into_vec();
                 let (_, value) = entries.remove(at);
                 *row = entries.into();
@@ -138,7 +138,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     pub(super) fn retain(&mut self, mut stays: impl FnMut(&K, &V) -> bool) {
         match &mut self.0 {
             Entries::Tree(tree) => tree.retain(|key, value| stays(key, value)),
-            Entries::Row(row) => {
+            Entries::Slice(row) => {
                 let mut entries = mem::take(row).into_vec();
                 entries.retain(|(key, value)| stays(key, value));
                 *row = entries.into();
@@ -147,9 +147,9 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     /// Returns the entries for an insertion or removal, first converting a large slice to a tree.
-    fn changing(&mut self) -> &mut Entries<K, V> {
-        if let Entries::Row(row) = &mut self.0
-            && row.len() >= FEW_MAX
+    fn entries_for_resize(&mut self) -> &mut Entries<K, V> {
+        if let Entries::Slice(row) = &mut self.0
+            && row.len() >= SLICE_LEN_MAX
         {
             let entries = mem::take(row).into_vec();
             self.0 = Entries::Tree(Box::new(entries.into_iter().collect()));
@@ -160,7 +160,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Iterates over the entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
         match &self.0 {
-            Entries::Row(row) => Iter::Row(row.iter()),
+            Entries::Slice(row) => Iter::Row(row.iter()),
             Entries::Tree(tree) => Iter::Tree(tree.iter()),
         }
     }
@@ -168,7 +168,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Iterates over the entries in key order, with mutable values.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         let (row, tree) = match &mut self.0 {
-            Entries::Row(row) => (Some(row.iter_mut()), None),
+            Entries::Slice(row) => (Some(row.iter_mut()), None),
             Entries::Tree(tree) => (None, Some(tree.iter_mut())),
         };
         let row = row.into_iter().flatten().map(|(key, value)| (&*key, value));
@@ -186,7 +186,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 }
 
-fn place<K: Borrow<Q>, V, Q: Ord + ?Sized>(row: &[(K, V)], key: &Q) -> Result<usize, usize> {
+fn search<K: Borrow<Q>, V, Q: Ord + ?Sized>(row: &[(K, V)], key: &Q) -> Result<usize, usize> {
     row.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
@@ -260,7 +260,7 @@ impl<K: Ord, V> IntoIterator for SmallMap<K, V> {
 
     fn into_iter(self) -> Self::IntoIter {
         match self.0 {
-            Entries::Row(row) => row.into_vec().into_iter(),
+            Entries::Slice(row) => row.into_vec().into_iter(),
             Entries::Tree(tree) => tree.into_iter().collect::<Vec<_>>().into_iter(),
         }
     }
@@ -273,7 +273,7 @@ impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
         if !entries.is_sorted_by(|(a, _), (b, _)| a < b) {
             entries = entries.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
         }
-        Self(Entries::Row(entries.into()))
+        Self(Entries::Slice(entries.into()))
     }
 }
 
@@ -285,7 +285,7 @@ impl<K: Ord, V, const N: usize> From<[(K, V); N]> for SmallMap<K, V> {
 
 impl<K, V> Default for SmallMap<K, V> {
     fn default() -> Self {
-        Self(Entries::Row(Box::default()))
+        Self(Entries::Slice(Box::default()))
     }
 }
 
@@ -326,7 +326,7 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for MapVi
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         // The size hint comes from the sender and cannot be trusted.
-        let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(FEW_MAX));
+        let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(SLICE_LEN_MAX));
         while let Some(entry) = map.next_entry()? {
             entries.push(entry);
         }
@@ -402,7 +402,7 @@ mod tests {
     proptest! {
         /// Also covers maps large enough to become a tree.
         #[test]
-        fn a_small_map_does_what_a_large_one_does(
+        fn small_map_behaves_like_btree_map(
             at_once in prop::collection::vec((0u8..200, any::<u8>()), 0..150),
             then in prop::collection::vec((0u8..200, any::<Option<u8>>()), 0..150),
         ) {
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_takes_no_more_than_its_entries() {
+    fn small_map_is_two_words_in_size() {
         assert_eq!(size_of::<SmallMap<u64, u64>>(), 2 * size_of::<usize>());
     }
 }

@@ -8,11 +8,11 @@
 //!
 //! If the GC watermarks differ ([`super::floor`]), each side first sends its recent GC rounds
 //! ([`SyncFrame::Cuts`]) and applies the peer's as far as it can. If they still differ, the side
-//! with the lower [`FloorMark`] *resyncs*: it receives the peer's full snapshot, including the
+//! with the lower [`GcVersion`] *resyncs*: it receives the peer's full snapshot, including the
 //! watermark ([`SyncFrame::Floor`]), and sends nothing. Its own extra changes are sent in the next
 //! session.
 //!
-//! If the vectors are equal but the contents differ ([`Have::compares_with`]), a member withheld
+//! If the vectors are equal but the contents differ ([`Have::should_compare_buckets`]), a member withheld
 //! changes or a writer equivocated. Each side then sends a fingerprint for each bucket of documents
 //! ([`SyncFrame::Parts`]), followed by all changes in the buckets that differ.
 //!
@@ -25,7 +25,7 @@ mod golden;
 
 use std::mem;
 
-use peerage_swim::overlay::Kept;
+use peerage_swim::overlay::ActiveView;
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::NodeId;
 use rand::Rng;
@@ -33,10 +33,10 @@ use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::change::{CHANGE_BYTES_MAX, ChangeError, Checked, SignedChange, Tally};
-use super::cuts::Objection;
-use super::floor::{Agreed, Consent, Cut, Floor, FloorMark};
-use super::vector::{Dot, Vector, Writer};
+use super::change::{CHANGE_BYTES_MAX, ChangeError, SignatureCache, SignedChange, SignedHead};
+use super::gc_round::GcRejection;
+use super::gc_watermark::{GcAck, GcCertificate, GcProposal, GcVersion, GcWatermark};
+use super::vector::{Dot, VersionVector, Writer};
 
 /// Maximum size of an encoded frame: the largest possible change plus framing.
 pub const FRAME_BYTES_MAX: usize = CHANGE_BYTES_MAX + 4096;
@@ -53,10 +53,10 @@ const CHUNK_CHANGES: usize = 256;
 pub const FANOUT: usize = 5;
 
 /// Number of missing changes at which a node counts as far behind.
-const MANY: u64 = 1000;
+const FAR_BEHIND_CHANGES: u64 = 1000;
 
 /// Maximum number of changes by which two nodes may differ while most buckets still match.
-const NEAR_MAX: u64 = super::PARTS as u64 / 8;
+const NEAR_MAX: u64 = super::DIFF_BUCKETS as u64 / 8;
 
 /// One frame of an anti-entropy session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,17 +64,17 @@ pub enum SyncFrame {
     /// The sender's durable state. It is the first frame of each side, and is repeated after GC
     /// rounds are exchanged.
     #[serde(rename = "have")]
-    Have(Have),
+    Have(SyncSummary),
     /// A fragment of a version vector that is too large for one frame. The following frames carry
     /// the rest.
     #[serde(rename = "part")]
-    Part(Seen),
+    Part(ProvenVector),
     /// The recent GC rounds of the sender's watermark.
     #[serde(rename = "cuts")]
-    Cuts(Vec<Agreed>),
-    /// A fingerprint of each bucket of documents ([`Replica::parts`]).
+    Cuts(Vec<GcCertificate>),
+    /// A fingerprint of each bucket of documents ([`Replica::bucket_fingerprints`]).
     ///
-    /// [`Replica::parts`]: super::Replica::parts
+    /// [`Replica::bucket_fingerprints`]: super::Replica::parts
     #[serde(rename = "parts")]
     Parts(Vec<u64>),
     /// Changes that the receiver lacks.
@@ -85,23 +85,23 @@ pub enum SyncFrame {
     Floor(ByteBuf),
     /// The sender has sent all its changes. After merging them, the receiver may adopt this vector.
     #[serde(rename = "done")]
-    Done(Seen),
+    Done(ProvenVector),
     /// The sender has stored all of the receiver's changes. Carries the sender's new durable
     /// vector.
     #[serde(rename = "kept")]
-    Kept(Vector),
+    Kept(VersionVector),
 }
 
 /// Maximum number of vector entries and (below) of signed heads in one frame.
-const WRITERS_EACH: usize = 8192;
-const TALLIES_EACH: usize = 1024;
+const WRITERS_PER_FRAME: usize = 8192;
+const SIGNED_HEADS_PER_FRAME: usize = 1024;
 
 /// Maximum number of fragments of one version vector, enough for a million writers.
-pub const PARTS_MAX: usize = 128;
+pub const FRAGMENTS_MAX: usize = 128;
 
 impl SyncFrame {
     /// Returns the frame's version vector and signed heads, if it has any.
-    fn seen(&mut self) -> Option<(&mut Vector, Option<&mut Vec<Tally>>)> {
+    fn vector_mut(&mut self) -> Option<(&mut VersionVector, Option<&mut Vec<SignedHead>>)> {
         match self {
             Self::Have(have) => Some((&mut have.vector, None)),
             Self::Done(seen) | Self::Part(seen) => {
@@ -115,18 +115,22 @@ impl SyncFrame {
     /// Splits this frame into fragments that fit the per-frame limits.
     pub fn split(mut self) -> Vec<Self> {
         let mut parts = Vec::new();
-        if let Some((vector, mut tallies)) = self.seen() {
+        if let Some((vector, mut tallies)) = self.vector_mut() {
             loop {
                 let more = tallies.as_ref().map_or(0, |tallies| tallies.len());
-                if vector.len() <= WRITERS_EACH && more <= TALLIES_EACH {
+                if vector.len() <= WRITERS_PER_FRAME && more <= SIGNED_HEADS_PER_FRAME {
                     break;
                 }
                 let mut entries: Vec<(Writer, u64)> = mem::take(vector).into();
-                let rest = entries.split_off(entries.len().min(WRITERS_EACH));
-                *vector = Vector::from(rest);
-                let some = tallies.as_mut().map(|t| t.drain(..more.min(TALLIES_EACH)).collect());
+                let rest = entries.split_off(entries.len().min(WRITERS_PER_FRAME));
+                *vector = VersionVector::from(rest);
+                let some =
+                    tallies.as_mut().map(|t| t.drain(..more.min(SIGNED_HEADS_PER_FRAME)).collect());
                 let tallies = some.unwrap_or_default();
-                parts.push(Self::Part(Seen { vector: Vector::from(entries), tallies }));
+                parts.push(Self::Part(ProvenVector {
+                    vector: VersionVector::from(entries),
+                    tallies,
+                }));
             }
         }
         parts.push(self);
@@ -134,15 +138,15 @@ impl SyncFrame {
     }
 
     /// Reassembles a frame from the fragments that preceded it.
-    pub fn with(mut self, parts: Vec<Seen>) -> Self {
-        if let (false, Some((vector, mut tallies))) = (parts.is_empty(), self.seen()) {
+    pub fn with_fragments(mut self, parts: Vec<ProvenVector>) -> Self {
+        if let (false, Some((vector, mut tallies))) = (parts.is_empty(), self.vector_mut()) {
             let mut entries: Vec<(Writer, u64)> = Vec::new();
             for part in parts {
                 entries.extend(Vec::from(part.vector));
                 tallies.iter_mut().for_each(|tallies| tallies.extend(part.tallies.iter().cloned()));
             }
             entries.extend(Vec::from(mem::take(vector)));
-            *vector = Vector::from(entries);
+            *vector = VersionVector::from(entries);
         }
         self
     }
@@ -150,34 +154,34 @@ impl SyncFrame {
 
 /// A version vector, with signed heads as proof for the entries that no stored change proves.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct ProvenVector {
     /// The version vector, excluding closed writers.
     #[serde(rename = "v")]
-    pub vector: Vector,
+    pub vector: VersionVector,
     /// Signed heads of the writers whose latest change was evicted.
     #[serde(rename = "t", default, skip_serializing_if = "Vec::is_empty")]
-    pub tallies: Vec<Tally>,
+    pub tallies: Vec<SignedHead>,
 }
 
-impl Seen {
+impl ProvenVector {
     /// Returns whether this is within the size limits of one fragment.
-    pub fn is_one_part(&self) -> bool {
-        self.vector.len() <= WRITERS_EACH && self.tallies.len() <= TALLIES_EACH
+    pub fn fits_one_fragment(&self) -> bool {
+        self.vector.len() <= WRITERS_PER_FRAME && self.tallies.len() <= SIGNED_HEADS_PER_FRAME
     }
 }
 
 /// A summary of one side's durable state, which opens a sync session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Have {
+pub struct SyncSummary {
     /// The version vector, excluding closed writers.
     #[serde(rename = "v")]
-    pub vector: Vector,
+    pub vector: VersionVector,
     /// The version of the GC watermark.
     #[serde(rename = "f")]
-    pub floor: FloorMark,
-    /// A fingerprint of all changes that are not fully superseded ([`Replica::contents`]).
+    pub floor: GcVersion,
+    /// A fingerprint of all changes that are not fully superseded ([`Replica::fingerprint`]).
     ///
-    /// [`Replica::contents`]: super::Replica::contents
+    /// [`Replica::fingerprint`]: super::Replica::contents
     #[serde(rename = "c")]
     pub contents: u64,
     /// A random value for this session.
@@ -185,24 +189,24 @@ pub struct Have {
     pub salt: u64,
 }
 
-impl Have {
+impl SyncSummary {
     /// Returns whether the two sides should compare bucket fingerprints.
     ///
     /// They do if the vectors are equal but the contents differ, and otherwise in about one session
     /// out of eight. So a member cannot prevent the comparison by writing constantly, or by
     /// equivocating with changes whose [`Have::contents`] collide.
-    pub fn compares_with(&self, other: &Self) -> bool {
+    pub fn should_compare_buckets(&self, other: &Self) -> bool {
         let (is_same, differs) = (self.vector == other.vector, self.contents != other.contents);
         is_same && differs || self.salt_with(other).is_multiple_of(8)
     }
 
     /// Returns whether this side lacks [many](MANY) changes that `other` has seen.
     pub fn is_far_behind(&self, other: &Self) -> bool {
-        self.lacking(other) >= MANY
+        self.missing_count(other) >= FAR_BEHIND_CHANGES
     }
 
     /// Returns the number of changes that `other` has seen and this side has not.
-    fn lacking(&self, other: &Self) -> u64 {
+    fn missing_count(&self, other: &Self) -> u64 {
         let lacking =
             other.vector.iter().map(|(writer, seq)| seq.saturating_sub(self.vector.seen(writer)));
         lacking.fold(0, u64::saturating_add)
@@ -213,15 +217,15 @@ impl Have {
     /// Each change in transit makes a bucket differ, so with hundreds of them most of the store
     /// would be sent. In that case repairs happen only rarely. They must still happen, because a
     /// member could keep two others diverged forever.
-    pub fn repairs_parts(&self, other: &Self) -> bool {
-        let is_near = self.lacking(other).max(other.lacking(self)) <= NEAR_MAX;
+    pub fn should_repair_buckets(&self, other: &Self) -> bool {
+        let is_near = self.missing_count(other).max(other.missing_count(self)) <= NEAR_MAX;
         is_near || self.salt_with(other).is_multiple_of(64)
     }
 
-    /// Returns the salt for this session's bucket fingerprints ([`Replica::parts`]), known only to
+    /// Returns the salt for this session's bucket fingerprints ([`Replica::bucket_fingerprints`]), known only to
     /// the two sides.
     ///
-    /// [`Replica::parts`]: super::Replica::parts
+    /// [`Replica::bucket_fingerprints`]: super::Replica::parts
     pub fn salt_with(&self, other: &Self) -> u64 {
         self.salt ^ other.salt
     }
@@ -253,30 +257,30 @@ pub enum PushFrame {
 
 /// A request from the member that coordinates a GC round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CutQuestion {
+pub enum GcRequest {
     /// Asks the member to acknowledge a proposal.
     #[serde(rename = "agree")]
-    Agree(Cut),
+    Agree(GcProposal),
     /// Asks the member to apply a round that all members have acknowledged.
     #[serde(rename = "add")]
-    Add(Agreed),
+    Add(GcCertificate),
     /// Asks whether the member's watermark has this ID or descends from it.
     #[serde(rename = "stand")]
     Stand(u64),
 }
 
-/// The response to a [`CutQuestion`].
+/// The response to a [`GcRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CutAnswer {
+pub enum GcResponse {
     /// The request succeeded, or the answer is yes.
     #[serde(rename = "yes")]
     Yes,
     /// The member's signed acknowledgement of the proposal.
     #[serde(rename = "agreed")]
-    Agreed(Consent),
-    /// A rejection. For [`CutQuestion::Add`], it means that the member must resync.
+    Agreed(GcAck),
+    /// A rejection. For [`GcRequest::Add`], it means that the member must resync.
     #[serde(rename = "no")]
-    No(Objection),
+    No(GcRejection),
 }
 
 macro_rules! frame {
@@ -285,7 +289,7 @@ macro_rules! frame {
             /// Encodes the frame.
             pub fn encode(&self) -> Vec<u8> {
                 $(if let $with_changes = self {
-                    return with_changes(self, $changes);
+                    return encode_preallocated(self, $changes);
                 })?
                 codec::encode(self)
             }
@@ -303,11 +307,11 @@ macro_rules! frame {
 
 frame!(SyncFrame, Self::Changes(changes) => changes);
 frame!(PushFrame, Self::Changes { changes, .. } => changes);
-frame!(CutQuestion);
-frame!(CutAnswer);
+frame!(GcRequest);
+frame!(GcResponse);
 
 /// Encodes a frame that carries `changes` into a preallocated buffer.
-fn with_changes(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
+fn encode_preallocated(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
     // Encoding overhead per change and per frame.
     let (each, around) = (5, 64);
     let size: usize = changes.iter().map(|change| each + change.len()).sum();
@@ -317,7 +321,7 @@ fn with_changes(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
 }
 
 /// Encodes a GC watermark and splits it into fragments that each fit in one frame.
-pub fn floor_parts(floor: &Floor) -> Vec<ByteBuf> {
+pub fn watermark_fragments(floor: &GcWatermark) -> Vec<ByteBuf> {
     let bytes = floor.encode();
     bytes.chunks(FRAME_BYTES_MAX / 2).map(|part| ByteBuf::from(part.to_vec())).collect()
 }
@@ -344,26 +348,30 @@ pub fn chunks(changes: &[SignedChange]) -> impl Iterator<Item = Vec<ByteBuf>> {
 /// # Errors
 /// [`ChangeError`] if any change is invalid. The sender is faulty or malicious, and the whole frame
 /// is discarded.
-pub fn verified(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, ChangeError> {
-    verified_after(&changes, &mut Checked::default())
+pub fn verify_changes(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, ChangeError> {
+    verify_changes_cached(&changes, &mut SignatureCache::default())
 }
 
-/// Like [`verified`], with a signature cache that is shared between frames.
+/// Like [`verify_changes`], with a signature cache that is shared between frames.
 ///
 /// # Errors
-/// See [`verified`].
-pub fn verified_after(
+/// See [`verify_changes`].
+pub fn verify_changes_cached(
     changes: &[ByteBuf],
-    checked: &mut Checked,
+    checked: &mut SignatureCache,
 ) -> Result<Vec<SignedChange>, ChangeError> {
     changes.iter().map(|bytes| SignedChange::verify_next(bytes, checked)).collect()
 }
 
 /// Returns the members to push a change to, and whether they should forward it.
-pub fn targets(others: &[NodeId], kept: &Kept, rng: &mut impl Rng) -> (Vec<NodeId>, bool) {
+pub fn push_targets(
+    others: &[NodeId],
+    kept: &ActiveView,
+    rng: &mut impl Rng,
+) -> (Vec<NodeId>, bool) {
     match (kept.is_partial, kept.next) {
         (false, _) => (others.to_vec(), false),
-        (true, Some(_)) => (kept.relays(FANOUT, rng), true),
+        (true, Some(_)) => (kept.gossip_targets(FANOUT, rng), true),
         (true, None) => (kept.members.sample(rng, FANOUT).copied().collect(), true),
     }
 }
@@ -378,16 +386,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_seldom_repaired_while_many_changes_are_on_their_way() {
+    fn bucket_repair_is_rare_with_many_changes_in_transit() {
         let have = |seq| {
             let vector = vec![(Writer { node: NodeId([9; 32]), incarnation: 1 }, seq)].into();
-            Have { vector, floor: FloorMark::default(), contents: 0, salt: 0 }
+            SyncSummary { vector, floor: GcVersion::default(), contents: 0, salt: 0 }
         };
-        let (behind, near, busy, far) = (have(10), have(10 + NEAR_MAX), have(300), have(10 + MANY));
+        let (behind, near, busy, far) =
+            (have(10), have(10 + NEAR_MAX), have(300), have(10 + FAR_BEHIND_CHANGES));
         assert!(behind.is_far_behind(&far) && !far.is_far_behind(&behind));
-        let repairs = |ours: &Have, theirs: &Have| {
-            let drawn = (0..640).map(|salt| Have { salt, ..ours.clone() });
-            drawn.filter(|ours| ours.compares_with(theirs) && ours.repairs_parts(theirs)).count()
+        let repairs = |ours: &SyncSummary, theirs: &SyncSummary| {
+            let drawn = (0..640).map(|salt| SyncSummary { salt, ..ours.clone() });
+            drawn
+                .filter(|ours| {
+                    ours.should_compare_buckets(theirs) && ours.should_repair_buckets(theirs)
+                })
+                .count()
         };
         assert_eq!([repairs(&behind, &near), repairs(&near, &behind)], [80, 80]);
         assert_eq!([repairs(&behind, &busy), repairs(&busy, &behind)], [10, 10]);
@@ -401,21 +414,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_read_back(changes in bytes(), relay: bool, receipt: bool, seq: u64) {
+        fn frames_round_trip(changes in bytes(), relay: bool, receipt: bool, seq: u64) {
             let writer = Writer { node: NodeId([1; 32]), incarnation: 7 };
-            let vector = Vector::from(vec![(writer, seq)]);
-            let have = Have { vector: vector.clone(), floor: FloorMark { cuts: 1, id: seq }, contents: seq, salt: seq };
-            let cut = Cut { after: seq, vector: vector.clone(), closes: vec![], forgets: vec![], members: seq };
-            let consent = Consent(ByteArray::new([7; 64]));
+            let vector = VersionVector::from(vec![(writer, seq)]);
+            let have = SyncSummary { vector: vector.clone(), floor: GcVersion { cuts: 1, id: seq }, contents: seq, salt: seq };
+            let cut = GcProposal { after: seq, vector: vector.clone(), closes: vec![], forgets: vec![], members: seq };
+            let consent = GcAck(ByteArray::new([7; 64]));
             let consents = vec![(writer.node, consent.clone())];
-            let agreed = Agreed { cut: cut.clone(), consents };
+            let agreed = GcCertificate { cut: cut.clone(), consents };
             let sync = [
                 SyncFrame::Have(have),
                 SyncFrame::Cuts(vec![agreed.clone()]),
                 SyncFrame::Parts(vec![seq]),
                 SyncFrame::Changes(changes.clone()),
                 SyncFrame::Floor(ByteBuf::from(vec![1, 2])),
-                SyncFrame::Done(Seen { vector: vector.clone(), tallies: vec![] }),
+                SyncFrame::Done(ProvenVector { vector: vector.clone(), tallies: vec![] }),
                 SyncFrame::Kept(vector),
             ];
             for frame in sync {
@@ -425,12 +438,12 @@ mod tests {
                 PushFrame::Changes { changes, relay, receipt, floor: seq },
                 PushFrame::Receipt(vec![Dot { writer, seq }]),
             ];
-            let asked = [CutQuestion::Agree(cut.clone()), CutQuestion::Add(agreed), CutQuestion::Stand(seq)];
+            let asked = [GcRequest::Agree(cut.clone()), GcRequest::Add(agreed), GcRequest::Stand(seq)];
             for question in asked {
-                prop_assert_eq!(CutQuestion::decode(&question.encode()).unwrap(), question);
+                prop_assert_eq!(GcRequest::decode(&question.encode()).unwrap(), question);
             }
-            for answer in [CutAnswer::Yes, CutAnswer::Agreed(consent), CutAnswer::No(Objection::Writes(writer))] {
-                prop_assert_eq!(CutAnswer::decode(&answer.encode()).unwrap(), answer);
+            for answer in [GcResponse::Yes, GcResponse::Agreed(consent), GcResponse::No(GcRejection::Writes(writer))] {
+                prop_assert_eq!(GcResponse::decode(&answer.encode()).unwrap(), answer);
             }
             for frame in push {
                 prop_assert_eq!(PushFrame::decode(&frame.encode()).unwrap(), frame);
@@ -438,9 +451,9 @@ mod tests {
         }
 
         #[test]
-        fn who_has_seen_many_writers_says_so_in_parts(writers in 1u64..40_000) {
+        fn large_vector_is_fragmented_and_reassembled(writers in 1u64..40_000) {
             let writer = |n| Writer { node: NodeId([1; 32]), incarnation: n };
-            let vector = Vector::from((0..writers).map(|n| (writer(n), n + 1)).collect::<Vec<_>>());
+            let vector = VersionVector::from((0..writers).map(|n| (writer(n), n + 1)).collect::<Vec<_>>());
             let frame = SyncFrame::Kept(vector.clone());
             let mut parts = Vec::new();
             for part in frame.clone().split() {
@@ -448,30 +461,30 @@ mod tests {
                 prop_assert!(bytes.len() < FRAME_BYTES_MAX);
                 match SyncFrame::decode(&bytes).unwrap() {
                     SyncFrame::Part(part) => parts.push(part),
-                    last => prop_assert_eq!(&last.with(mem::take(&mut parts)), &frame),
+                    last => prop_assert_eq!(&last.with_fragments(mem::take(&mut parts)), &frame),
                 }
             }
         }
 
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
             let _ = SyncFrame::decode(&bytes);
             let _ = PushFrame::decode(&bytes);
-            let _ = CutQuestion::decode(&bytes);
-            let _ = CutAnswer::decode(&bytes);
+            let _ = GcRequest::decode(&bytes);
+            let _ = GcResponse::decode(&bytes);
         }
 
         #[test]
-        fn few_are_told_directly_and_of_many_a_few(count in 0u8..200, seed: u64) {
+        fn push_goes_to_all_or_to_fanout_members(count in 0u8..200, seed: u64) {
             let others: Vec<_> = (0..count).map(|n| NodeId([n; 32])).collect();
             let (members, is_partial) = (others[..others.len().min(16)].to_vec(), count > 48);
-            let kept = Kept { is_partial, next: members.first().copied(), alive: members.clone(), members };
-            let (told, relay) = targets(&others, &kept, &mut StdRng::seed_from_u64(seed));
+            let kept = ActiveView { is_partial, next: members.first().copied(), alive: members.clone(), members };
+            let (recipients, relay) = push_targets(&others, &kept, &mut StdRng::seed_from_u64(seed));
             prop_assert_eq!(relay, is_partial);
-            prop_assert!(!relay || told.iter().all(|node| kept.has(node)) && told.first() == others.first());
-            prop_assert_eq!(told.len(), if relay { FANOUT } else { others.len() });
-            let distinct: std::collections::BTreeSet<_> = told.iter().collect();
-            prop_assert_eq!(distinct.len(), told.len());
+            prop_assert!(!relay || recipients.iter().all(|node| kept.contains(node)) && recipients.first() == others.first());
+            prop_assert_eq!(recipients.len(), if relay { FANOUT } else { others.len() });
+            let distinct: std::collections::BTreeSet<_> = recipients.iter().collect();
+            prop_assert_eq!(distinct.len(), recipients.len());
         }
     }
 }

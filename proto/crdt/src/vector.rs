@@ -14,7 +14,7 @@ use peerage_types::hash::sha256;
 use peerage_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::recent::Recent;
+use super::intern::InternCache;
 use super::small_map::{Iter, SmallMap};
 
 /// The highest accepted sequence number. At a million changes per second it takes two thousand
@@ -34,7 +34,7 @@ pub struct Writer {
 
 thread_local! {
     /// Cache of writer fingerprints, because one merge needs the same hash several times.
-    static MARKS: RefCell<Recent<(Writer, u64)>> = const { RefCell::new(Recent::new()) };
+    static FINGERPRINTS: RefCell<InternCache<(Writer, u64)>> = const { RefCell::new(InternCache::new()) };
 }
 
 /// The low 20 bits of an incarnation, and their value since version 0.2.
@@ -56,10 +56,10 @@ impl Writer {
 
     /// Returns the 64-bit hash that identifies this writer once it is closed. It is infeasible to
     /// construct another writer with the same hash.
-    pub(super) fn mark(&self) -> u64 {
+    pub(super) fn fingerprint(&self) -> u64 {
         let new = || Ok::<_, Infallible>((*self, u64::from_be_bytes(hash(self))));
-        let Ok((_, mark)) =
-            MARKS.with_borrow_mut(|marks| marks.find_or(|(known, _)| known == self, new));
+        let Ok((_, mark)) = FINGERPRINTS
+            .with_borrow_mut(|marks| marks.get_or_try_insert(|(known, _)| known == self, new));
         mark
     }
 }
@@ -84,7 +84,7 @@ pub struct Dot {
 impl Dot {
     /// Returns whether seeing this change implies having seen `other`: both have the same writer,
     /// and `other` is not later.
-    pub(super) fn stands_for(&self, other: &Self) -> bool {
+    pub(super) fn covers(&self, other: &Self) -> bool {
         self.writer == other.writer && self.seq >= other.seq
     }
 }
@@ -98,9 +98,9 @@ impl fmt::Debug for Dot {
 /// A version vector: for each writer, the sequence number up to which all of its changes were seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(Writer, u64)>", into = "Vec<(Writer, u64)>")]
-pub struct Vector(SmallMap<Writer, u64>);
+pub struct VersionVector(SmallMap<Writer, u64>);
 
-impl Vector {
+impl VersionVector {
     /// Returns the sequence number up to which all of a writer's changes were seen, or 0 for an
     /// unknown writer.
     pub fn seen(&self, writer: &Writer) -> u64 {
@@ -162,7 +162,7 @@ pub(super) fn hash<T: Serialize>(value: &T) -> [u8; 8] {
     *sha256(&[&codec::encode(value)]).first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
-impl From<Vec<(Writer, u64)>> for Vector {
+impl From<Vec<(Writer, u64)>> for VersionVector {
     /// Keeps the highest number for a duplicate writer, and drops zeros and numbers above
     /// `SEQ_MAX`.
     fn from(entries: Vec<(Writer, u64)>) -> Self {
@@ -174,8 +174,8 @@ impl From<Vec<(Writer, u64)>> for Vector {
     }
 }
 
-impl From<Vector> for Vec<(Writer, u64)> {
-    fn from(vector: Vector) -> Self {
+impl From<VersionVector> for Vec<(Writer, u64)> {
+    fn from(vector: VersionVector) -> Self {
         vector.iter().map(|(writer, seq)| (*writer, *seq)).collect()
     }
 }
@@ -190,13 +190,15 @@ mod tests {
         Writer { node: NodeId([n; 32]), incarnation: u64::from(n) }
     }
 
-    fn vectors() -> impl Strategy<Value = Vector> {
+    fn vectors() -> impl Strategy<Value = VersionVector> {
         prop::collection::vec((0u8..6, 0u64..9), 0..9).prop_map(|entries| {
-            Vector::from(entries.into_iter().map(|(n, seq)| (writer(n), seq)).collect::<Vec<_>>())
+            VersionVector::from(
+                entries.into_iter().map(|(n, seq)| (writer(n), seq)).collect::<Vec<_>>(),
+            )
         })
     }
 
-    fn joined(a: &Vector, b: &Vector) -> Vector {
+    fn join(a: &VersionVector, b: &VersionVector) -> VersionVector {
         let mut out = a.clone();
         for (writer, seq) in b.iter() {
             out.raise(*writer, *seq);
@@ -206,19 +208,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joining_is_a_least_upper_bound(a in vectors(), b in vectors(), c in vectors()) {
-            prop_assert_eq!(joined(&a, &b), joined(&b, &a));
-            prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
-            prop_assert_eq!(joined(&a, &a), a.clone());
-            prop_assert!(joined(&a, &b).dominates(&a) && joined(&a, &b).dominates(&b));
+        fn join_is_a_least_upper_bound(a in vectors(), b in vectors(), c in vectors()) {
+            prop_assert_eq!(join(&a, &b), join(&b, &a));
+            prop_assert_eq!(join(&join(&a, &b), &c), join(&a, &join(&b, &c)));
+            prop_assert_eq!(join(&a, &a), a.clone());
+            prop_assert!(join(&a, &b).dominates(&a) && join(&a, &b).dominates(&b));
             prop_assert_eq!(a.dominates(&b) && b.dominates(&a), a == b);
             prop_assert_eq!(a == b, a.digest() == b.digest());
         }
 
         #[test]
-        fn a_vector_reads_back(a in vectors()) {
+        fn vector_round_trips(a in vectors()) {
             let bytes = codec::encode(&a);
-            prop_assert_eq!(codec::decode::<Vector>(&bytes, bytes.len()).unwrap(), a);
+            prop_assert_eq!(codec::decode::<VersionVector>(&bytes, bytes.len()).unwrap(), a);
         }
     }
 }

@@ -9,20 +9,20 @@ use peerage_types::time::{HybridClock, Now};
 use serde_json::Value;
 
 use super::change::{
-    Actor, Change, ChangeError, ChangeHash, SignedChange, Stamp, Trial, WALL_MS_MAX,
-    is_small_record, named_max, sign_all,
+    Actor, Change, ChangeError, ChangeHash, PendingConfirm, SignedChange, Stamp, WALL_MS_MAX,
+    is_small_record, max_references, sign_all,
 };
 use super::commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, CommitRange};
 use super::document::{Document, is_terminal};
-use super::full::Full;
 use super::path::{Field, Path};
-use super::register::Extent;
+use super::quota_error::QuotaExceeded;
+use super::register::ContextScope;
 use super::small_map::SmallMap;
 use super::vector::{Dot, Writer};
-use super::{DOCUMENT_BYTES_MAX, FIELDS_MAX, Outputs, Replica, known};
+use super::{DOCUMENT_BYTES_MAX, FIELDS_MAX, Outputs, Replica, seen_up_to};
 
 /// The tag of a document that does not exist.
-const NOTHING: &str = "nothing";
+const ABSENT_TAG: &str = "nothing";
 
 /// A requested modification of one document.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -49,7 +49,7 @@ impl Edit {
 
 /// The result of a write to one document.
 #[derive(Debug)]
-pub struct Written {
+pub struct EditOutcome {
     /// The document.
     pub path: Path,
     /// The new change; `None` if the write was a no-op.
@@ -109,11 +109,11 @@ pub enum WriteError {
     },
     /// The write would exceed the quota.
     #[error("{0}")]
-    Full(Box<Full>),
+    Full(Box<QuotaExceeded>),
 }
 
 /// The position of a change in its writer's hash chain and commit.
-struct Link {
+struct ChainLink {
     dot: Dot,
     before: Option<ChangeHash>,
     commit: Option<CommitRange>,
@@ -132,7 +132,7 @@ impl Replica {
         actor: Actor,
         incarnation: u64,
         now: Now,
-    ) -> Result<(Written, Outputs), WriteError> {
+    ) -> Result<(EditOutcome, Outputs), WriteError> {
         let edits = vec![(path.clone(), edit)];
         let (mut written, outputs) = self.write_all(edits, actor, incarnation, now)?;
         Ok((written.pop().expect("one result per edit"), outputs))
@@ -149,7 +149,7 @@ impl Replica {
         actor: Actor,
         incarnation: u64,
         now: Now,
-    ) -> Result<(Vec<Written>, Outputs), WriteError> {
+    ) -> Result<(Vec<EditOutcome>, Outputs), WriteError> {
         let written = self.write_unsigned(edits, actor, incarnation, now);
         self.sign();
         written
@@ -166,11 +166,11 @@ impl Replica {
         actor: Actor,
         incarnation: u64,
         now: Now,
-    ) -> Result<(Vec<Written>, Outputs), WriteError> {
+    ) -> Result<(Vec<EditOutcome>, Outputs), WriteError> {
         let fresh = Writer { node: self.key.node_id(), incarnation };
-        let writer = self.writer_of(&edits, fresh);
+        let writer = self.choose_writer(&edits, fresh);
         let mut clock = self.clock.clone();
-        let prepared = self.prepared(edits, &actor.shared(), writer, &mut clock, now)?;
+        let prepared = self.prepare_commit(edits, &actor.intern(), writer, &mut clock, now)?;
         (self.clock, self.writer) = (clock, Some(writer));
         let mut outputs = Outputs::default();
         let mut written = Vec::with_capacity(prepared.len());
@@ -183,7 +183,7 @@ impl Replica {
             }
             let document = self.document(&path);
             let stamp = change.as_ref().map(|change| change.stamp());
-            written.push(Written {
+            written.push(EditOutcome {
                 stamp: stamp.or_else(|| document?.stamp()),
                 tag: document.map(Document::tag).unwrap_or_default(),
                 change,
@@ -195,17 +195,20 @@ impl Replica {
 
     /// Returns the writer to use for `edits`: the current one if it can continue, otherwise
     /// `fresh`.
-    fn writer_of(&self, edits: &[(Path, Edit)], fresh: Writer) -> Writer {
+    fn choose_writer(&self, edits: &[(Path, Edit)], fresh: Writer) -> Writer {
         // If the first write lacked the version tag, later writes must still get it.
         let is_usable = |writer: &Writer| fresh.is_legacy() || !writer.is_legacy();
         let Some(writer) = self.writer.filter(is_usable) else { return fresh };
         // A change that claims to have seen this writer's future changes would remain a sibling of
         // all its later writes. A new writer escapes that, because nothing references it.
-        let doubts = |path: &Path| self.document(path).is_some_and(|d| d.doubts(&writer));
+        let has_forged_reference = |path: &Path| {
+            self.document(path).is_some_and(|d| d.has_unresolved_references_to(&writer))
+        };
         let latest = Dot { writer, seq: self.vector.seen(&writer) };
         let knows_latest = latest.seq == 0 || self.hash_of(&latest).is_some();
-        let goes_on = knows_latest && !edits.iter().any(|(path, _)| doubts(path));
-        if goes_on { writer } else { fresh }
+        let can_continue =
+            knows_latest && !edits.iter().any(|(path, _)| has_forged_reference(path));
+        if can_continue { writer } else { fresh }
     }
 
     /// Signs all local changes that are not signed yet.
@@ -227,15 +230,16 @@ impl Replica {
         actor: &Actor,
         now: Now,
     ) -> Result<Vec<Option<SignedChange>>, WriteError> {
-        let writer = self.writer_of(&edits, Writer { node: self.key.node_id(), incarnation: 0 });
-        let (actor, mut clock) = (actor.clone().shared(), self.clock.clone());
-        let prepared = self.prepared(edits, &actor, writer, &mut clock, now)?;
+        let writer =
+            self.choose_writer(&edits, Writer { node: self.key.node_id(), incarnation: 0 });
+        let (actor, mut clock) = (actor.clone().intern(), self.clock.clone());
+        let prepared = self.prepare_commit(edits, &actor, writer, &mut clock, now)?;
         Ok(prepared.into_iter().map(|(_, change)| change).collect())
     }
 
     /// Builds the changes of one commit and checks them against all limits. A no-op edit yields
     /// `None`.
-    fn prepared(
+    fn prepare_commit(
         &self,
         edits: Vec<(Path, Edit)>,
         actor: &Arc<Actor>,
@@ -244,37 +248,39 @@ impl Replica {
         now: Now,
     ) -> Result<Vec<(Path, Option<SignedChange>)>, WriteError> {
         let mut paths = BTreeSet::new();
-        let mut said = Vec::with_capacity(edits.len());
+        let mut effective_edits = Vec::with_capacity(edits.len());
         for (path, edit) in edits {
             if !paths.insert(path.clone()) {
                 return Err(WriteError::Twice(path));
             }
-            let edit = self.effective(&path, edit)?;
-            said.push((path, edit));
+            let edit = self.effective_edit(&path, edit)?;
+            effective_edits.push((path, edit));
         }
-        let count = said.iter().filter(|(_, edit)| !edit.is_empty()).count();
+        let count = effective_edits.iter().filter(|(_, edit)| !edit.is_empty()).count();
         let together = || format!("what is written together ({count} documents)");
-        bounded(together, "the number of changes", count, COMMIT_CHANGES_MAX)?;
+        check_limit(together, "the number of changes", count, COMMIT_CHANGES_MAX)?;
         let first = self.vector.seen(&writer) + 1;
         let commit = CommitRange::of(first, count);
         let mut dots = (first..).map(|seq| Dot { writer, seq });
         let mut before = self.hash_of(&Dot { writer, seq: first - 1 });
         let mut change = |path: Path, edit: Edit| {
             let dot = if edit.is_empty() { None } else { dots.next() };
-            let link = |dot| Link { dot, before, commit };
-            let change = dot.map(|dot| self.change_of(&path, edit, link(dot), actor, clock, now));
+            let link = |dot| ChainLink { dot, before, commit };
+            let change =
+                dot.map(|dot| self.build_change(&path, edit, link(dot), actor, clock, now));
             before = change.as_ref().map(|change| change.hash()).or(before);
             (path, change)
         };
-        let prepared: Vec<_> = said.into_iter().map(|(path, edit)| change(path, edit)).collect();
+        let prepared: Vec<_> =
+            effective_edits.into_iter().map(|(path, edit)| change(path, edit)).collect();
         let changes = || prepared.iter().filter_map(|(_, change)| change.as_ref());
         let size = changes().map(|change| change.size_bytes()).sum();
-        bounded(together, "the size in bytes", size, COMMIT_BYTES_MAX)?;
+        check_limit(together, "the size in bytes", size, COMMIT_BYTES_MAX)?;
         for change in changes() {
             // An acknowledged write must be acceptable to every peer.
             change.check().map_err(|why| WriteError::Unfit { path: change.path.clone(), why })?;
         }
-        self.room_for(changes())?;
+        self.check_quota(changes())?;
         Ok(prepared)
     }
 
@@ -283,11 +289,11 @@ impl Replica {
     /// Its stamp is later than every stored change of the document, so that history reads in order.
     /// That includes changes from a clock far ahead, which the local clock does not follow. The
     /// local time is used if no later stamp is valid.
-    fn change_of(
+    fn build_change(
         &self,
         path: &Path,
         edit: Edit,
-        Link { dot, before, commit }: Link,
+        ChainLink { dot, before, commit }: ChainLink,
         actor: &Arc<Actor>,
         clock: &mut HybridClock,
         now: Now,
@@ -297,31 +303,32 @@ impl Replica {
         let at = clock.tick(now);
         let later = document.latest_stamp().map(|latest| latest.at.next());
         let at = at.max(later.filter(|later| later.wall_ms() <= WALL_MS_MAX).unwrap_or(at));
-        let known = |writer: &Writer| known(&self.vector, &self.floor, writer);
+        let known = |writer: &Writer| seen_up_to(&self.vector, &self.watermark, writer);
         let seen = |extent| {
             // Nothing supersedes a terminal field.
             let is_named = |field: &&Field| !is_terminal(path, field);
             let based_on = match edit.remove {
                 true => {
                     let fields = document.touched_fields(extent).filter(is_named);
-                    document.seen(fields, &known, extent)
+                    document.causal_context(fields, &known, extent)
                 }
                 false => {
                     let fields = edit.set.keys().chain(&edit.unset).filter(is_named);
-                    document.seen(fields, &known, extent)
+                    document.causal_context(fields, &known, extent)
                 }
             };
-            let met = edit.remove.then(|| document.removals_met(&known, extent));
+            let met = edit.remove.then(|| document.removals_to_replace(&known, extent));
             (based_on, document.removals_seen(&known, extent), met)
         };
-        let mut said = seen(Extent::All);
-        for brief in [Extent::Siblings(16), Extent::Siblings(1)] {
-            let named = said.0.values().chain([&said.1]).chain(&said.2).map(|dots| dots.len());
-            if named.sum::<usize>() > named_max(path) {
-                said = seen(brief);
+        let mut output = seen(ContextScope::All);
+        for brief in [ContextScope::Siblings(16), ContextScope::Siblings(1)] {
+            let named =
+                output.0.values().chain([&output.1]).chain(&output.2).map(|dots| dots.len());
+            if named.sum::<usize>() > max_references(path) {
+                output = seen(brief);
             }
         }
-        let (mut based_on, mut removals_seen, mut met) = said;
+        let (mut based_on, mut removals_seen, mut met) = output;
         // Other nodes may reference changes of this writer that do not exist yet.
         let lists = based_on.iter_mut().map(|(_, dots)| dots);
         for dots in lists.chain([&mut removals_seen]).chain(&mut met) {
@@ -335,8 +342,9 @@ impl Replica {
         let takes_over = met.filter(|met| *met != removals_seen);
         let trial = edit.until_ms.map(|until_ms| {
             let fields = edit.set.keys().chain(&edit.unset);
-            let before = fields.filter_map(|f| Some((f.clone(), document.lasting(f)?.clone())));
-            Box::new(Trial {
+            let before =
+                fields.filter_map(|f| Some((f.clone(), document.permanent_value(f)?.clone())));
+            Box::new(PendingConfirm {
                 until_ms,
                 before: before.collect::<BTreeMap<_, _>>().into_iter().collect(),
             })
@@ -362,20 +370,20 @@ impl Replica {
     }
 
     /// Strips the no-op parts from an edit, and checks the rest against the document limits.
-    fn effective(&self, path: &Path, mut edit: Edit) -> Result<Edit, WriteError> {
+    fn effective_edit(&self, path: &Path, mut edit: Edit) -> Result<Edit, WriteError> {
         let empty = Document::default();
         let document = self.document(path).unwrap_or(&empty);
         if let Some(expected) = edit.if_tag.take() {
-            let found = self.document(path).map_or(NOTHING.to_owned(), Document::tag);
-            if found != expected && (expected != NOTHING || document.exists()) {
+            let found = self.document(path).map_or(ABSENT_TAG.to_owned(), Document::tag);
+            if found != expected && (expected != ABSENT_TAG || document.exists()) {
                 return Err(WriteError::Changed { path: path.clone(), expected, found });
             }
         }
         let is_gone = !document.exists() && !document.has_conflicts();
-        if edit.remove && is_gone && !document.keeps_ended() {
+        if edit.remove && is_gone && !document.retains_expired_trial() {
             return Err(WriteError::NoDocument(path.clone()));
         }
-        if let Some(field) = edit.unset.iter().find(|f| document.says_already(f, None)) {
+        if let Some(field) = edit.unset.iter().find(|f| document.is_noop_write(f, None)) {
             return Err(match document.exists() {
                 true => WriteError::NoField { path: path.clone(), field: field.clone() },
                 false => WriteError::NoDocument(path.clone()),
@@ -386,12 +394,12 @@ impl Replica {
             edit.remove = false;
             edit.unset = document.fields().map(|(field, ..)| field.clone()).collect();
         }
-        edit.set.retain(|field, value| !document.says_already(field, Some(value)));
+        edit.set.retain(|field, value| !document.is_noop_write(field, Some(value)));
         // Terminal fields cannot be unset.
         edit.unset.retain(|field| !is_terminal(path, field));
         let depth = edit.set.values().map(codec::json_depth).max().unwrap_or(0);
         let of = || path.to_string();
-        bounded(of, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
+        check_limit(of, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
         // Writes on both sides of a partition can merge into a document that exceeds the limits. So
         // for an edit that does not grow its document, only the edit's own size is checked. The
         // same applies to edits of member records and terminal fields, because any member could
@@ -403,17 +411,17 @@ impl Replica {
             more if more > document.count() => more,
             _ => edit.set.len(),
         };
-        bounded(of, "the number of its fields", count, FIELDS_MAX)?;
+        check_limit(of, "the number of its fields", count, FIELDS_MAX)?;
         let size = match document.size_with(edit.set.iter(), edit.unset.iter()) {
             more if more > document.size() => more,
             _ => empty.size_with(edit.set.iter(), [].iter()),
         };
-        bounded(of, "its size in bytes", size, DOCUMENT_BYTES_MAX)?;
+        check_limit(of, "its size in bytes", size, DOCUMENT_BYTES_MAX)?;
         Ok(edit)
     }
 }
 
-fn bounded(
+fn check_limit(
     of: impl FnOnce() -> String,
     what: &'static str,
     size: usize,

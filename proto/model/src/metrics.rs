@@ -121,11 +121,13 @@ impl Target {
         let at = format!("{}:{}", bracketed(&self.server), self.port);
         match &self.protocol {
             Protocol::Graphite { proto, path, mtu, .. } if proto == "udp" => {
-                packets(graphite(report, path), *mtu)
+                pack_datagrams(graphite_lines(report, path), *mtu)
             }
-            Protocol::Graphite { path, .. } => Payload::Stream(graphite(report, path).collect()),
+            Protocol::Graphite { path, .. } => {
+                Payload::Stream(graphite_lines(report, path).collect())
+            }
             Protocol::Influxdb { influxdbproto, .. } if influxdbproto == "udp" => {
-                packets(influx(report), INFLUX_MTU)
+                pack_datagrams(influx_lines(report), INFLUX_MTU)
             }
             Protocol::Influxdb {
                 influxdbproto,
@@ -136,8 +138,11 @@ impl Target {
             } => {
                 let [org, bucket] = [organization, bucket].map(|name| url_encoded(name, false));
                 let url = format!("{influxdbproto}://{at}/api/v2/write?org={org}&bucket={bucket}");
-                let mut request =
-                    WebRequest::post(url, "text/plain; charset=utf-8", influx(report).collect());
+                let mut request = WebRequest::post(
+                    url,
+                    "text/plain; charset=utf-8",
+                    influx_lines(report).collect(),
+                );
                 let header = |token| ("authorization".to_owned(), format!("Token {token}"));
                 request.headers.extend(token.iter().map(header));
                 Payload::Request(WebRequest { is_verified: *verify_certificate, ..request })
@@ -151,7 +156,7 @@ impl Target {
             } => {
                 let url = format!("{otel_protocol}://{at}{otel_path}");
                 let mut request =
-                    WebRequest::post(url, "application/json", otlp(report).to_string());
+                    WebRequest::post(url, "application/json", otlp_body(report).to_string());
                 request.headers.extend(otel_headers.clone());
                 Payload::Request(WebRequest {
                     is_compressed: otel_compression == "gzip",
@@ -163,7 +168,7 @@ impl Target {
 }
 
 /// Renders `PREFIX.NODE.METRIC[.LABEL] VALUE SECONDS` lines.
-fn graphite(report: &Report, prefix: &str) -> impl Iterator<Item = String> {
+fn graphite_lines(report: &Report, prefix: &str) -> impl Iterator<Item = String> {
     let plain = |part: &str| part.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
     report.samples.iter().map(move |Sample { name, label, value, .. }| {
         let parts = prefix.split('.').chain([&report.node, name.trim_start_matches("peerage_")]);
@@ -174,7 +179,7 @@ fn graphite(report: &Report, prefix: &str) -> impl Iterator<Item = String> {
 }
 
 /// Renders `METRIC,TAGS value=VALUE NANOSECONDS` lines.
-fn influx(report: &Report) -> impl Iterator<Item = String> {
+fn influx_lines(report: &Report) -> impl Iterator<Item = String> {
     let tag = |name: &str, value: &str| {
         let value = value.replace(|c: char| c == '\\' || c.is_control(), "_");
         format!(",{name}={}", value.replace(',', "\\,").replace('=', "\\=").replace(' ', "\\ "))
@@ -186,7 +191,7 @@ fn influx(report: &Report) -> impl Iterator<Item = String> {
     })
 }
 
-fn otlp(report: &Report) -> Value {
+fn otlp_body(report: &Report) -> Value {
     let attribute = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
     let point = |sample: &Sample| {
         json!({
@@ -221,7 +226,7 @@ fn nanoseconds(ms: u64) -> String {
 }
 
 /// Packs whole lines into datagrams that fit the MTU.
-fn packets(lines: impl Iterator<Item = String>, mtu: usize) -> Payload {
+fn pack_datagrams(lines: impl Iterator<Item = String>, mtu: usize) -> Payload {
     let mut packets: Vec<String> = Vec::new();
     for line in lines {
         match packets.last_mut() {
@@ -235,10 +240,10 @@ fn packets(lines: impl Iterator<Item = String>, mtu: usize) -> Payload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::typed;
+    use crate::settings::deserialize_document;
 
     #[test]
-    fn no_name_breaks_a_line_of_graphite_or_influxdb() {
+    fn graphite_and_influxdb_names_are_escaped() {
         let graphite = payload(json!({"type": "graphite", "proto": "tcp", "path": "a.b c"}), 1);
         assert_eq!(graphite, Payload::Stream("a.b_c.pve_1.members.x_y__z 0.5 1700\n".into()));
         let line = "peerage_members,datacenter=Home\\ Lab,node=pve.1,state=x\\,y\\=_z value=0.5 1700001000000\n";
@@ -247,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_hold_whole_lines_within_their_size() {
+    fn datagrams_hold_whole_lines_within_mtu() {
         let Payload::Datagrams(packets) = payload(json!({"type": "graphite", "mtu": 512}), 100)
         else {
             panic!("UDP is the default");
@@ -257,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_collector_gets_one_metric_with_all_its_points() {
+    fn otlp_groups_points_by_metric() {
         let Payload::Request(request) = payload(json!({"type": "opentelemetry"}), 2) else {
             panic!("OTLP is HTTP");
         };
@@ -269,7 +274,8 @@ mod tests {
 
     fn payload(mut fields: Value, count: usize) -> Payload {
         (fields["server"], fields["port"]) = (json!("fd00::1"), json!(9));
-        let target: Target = typed("metrics/m1", serde_json::from_value(fields).unwrap()).unwrap();
+        let target: Target =
+            deserialize_document("metrics/m1", serde_json::from_value(fields).unwrap()).unwrap();
         let label = Some(("state", "x,y=\nz".to_owned()));
         let sample = Sample { name: "peerage_members", is_counter: false, label, value: 0.5 };
         let (datacenter, node, samples) = ("Home Lab".into(), "pve.1".into(), vec![sample; count]);

@@ -7,28 +7,33 @@
 
 mod check;
 mod condition;
+mod custom_schema;
 mod destinations;
-mod fault;
-mod form;
-mod own;
+mod format;
 mod references;
 mod schema;
 mod sections;
 mod stored;
+mod violation;
 
 use serde_json::Value;
 
-pub use check::{Fields, TYPE, faults, hardened};
+pub use check::{Fields, TYPE, new_violations, violations};
 pub use condition::Condition;
-pub use fault::{Fault, Wrong};
-pub use form::Form;
-pub use own::{SCHEMA, are_all, may_hold_schema, own_faults, schema_faults, schemas_above};
+pub use custom_schema::{
+    SCHEMA, custom_violations, is_exhaustive, may_hold_schema, schema_violations, schemas_above,
+};
+pub use format::Form;
 #[expect(deprecated, reason = "it is a released item")]
 pub use references::secrets_given;
-pub use references::{Reference, nodes, references, renamed};
+pub use references::{Reference, map_node_refs, nodes, references};
 pub use schema::json_schema;
 pub use sections::SECTIONS;
-pub use stored::{by_own_schema, for_node, for_programs, for_readers, in_force, is_for, typed};
+pub use stored::{
+    applies_to, deserialize_document, for_node, for_programs, for_readers, last_valid_state,
+    validate_by_custom_schema,
+};
+pub use violation::{Violation, ViolationKind};
 
 /// A help text in each language of the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,14 +137,14 @@ impl Rule {
         Self { secret: true, ..self }
     }
 
-    const fn or(self, default: &'static str) -> Self {
+    const fn with_default(self, default: &'static str) -> Self {
         Self { default: Some(default), ..self }
     }
 }
 
 /// Returns whether `text` is a valid tag for a node or guest.
 pub fn is_tag(text: &str) -> bool {
-    form::TAG.fits(text)
+    format::TAG.fits(text)
 }
 
 /// Returns whether the schema declares `field` of the document at `path` a secret.
@@ -164,9 +169,9 @@ impl Section {
     }
 
     /// Returns whether this section's documents can refer to documents of `other`.
-    pub fn names(&self, other: &Self) -> bool {
+    pub fn can_reference(&self, other: &Self) -> bool {
         let all = self.types.iter().flat_map(|one| one.fields.iter().copied().flatten());
-        all.chain(self.fields).any(|rule| references::may_name(&rule.kind, other.name))
+        all.chain(self.fields).any(|rule| references::can_reference_section(&rule.kind, other.name))
     }
 
     /// Returns the field with this name in any type. Types may bound its values differently, but
@@ -194,18 +199,18 @@ impl Section {
 impl Kind {
     /// Coerces user input to this kind: `a, b` becomes a list if a list is expected, and a number
     /// becomes a string if a string is.
-    pub fn meant(&self, value: Value) -> Value {
-        check::meant(self, value)
+    pub fn coerce(&self, value: Value) -> Value {
+        check::coerce(self, value)
     }
 
     /// Describes the accepted values, such as "one of tcp, udp".
     pub fn expected(&self) -> String {
-        check::described(self).expected
+        check::describe_kind(self).expected
     }
 
     /// Returns an example value, as a user would type it.
     pub fn example(&self) -> String {
-        check::described(self).example
+        check::describe_kind(self).example
     }
 }
 

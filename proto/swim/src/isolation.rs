@@ -8,11 +8,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::liveness::{Standing, State, Why};
+use crate::liveness::{MemberStatus, State, StateReason};
 
 /// Window within which members that are declared down count as having failed together. An isolated
 /// node detects them one after another.
-const AT_ONCE: Duration = Duration::from_secs(60);
+const CORRELATION_WINDOW: Duration = Duration::from_secs(60);
 
 /// Minimum number of unresponsive members for isolation to be more likely than their all having
 /// failed.
@@ -20,7 +20,7 @@ const SILENT_MIN: usize = 2;
 
 /// A network interface of this host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Card {
+pub struct NetworkCard {
     /// The interface name.
     pub name: String,
     /// Whether the interface is enabled and has a carrier.
@@ -34,14 +34,14 @@ pub enum Network {
     #[default]
     Unknown,
     /// The host's interfaces that have an address; at least one.
-    Cards(Vec<Card>),
+    Cards(Vec<NetworkCard>),
     /// The host no longer has an address that other nodes could reach.
     Gone,
 }
 
 impl Network {
     /// Returns the names of the interfaces that are down.
-    fn down(&self) -> Vec<String> {
+    fn down_interfaces(&self) -> Vec<String> {
         match self {
             Self::Cards(cards) => {
                 cards.iter().filter(|card| !card.is_up).map(|card| card.name.clone()).collect()
@@ -79,7 +79,7 @@ impl Reach {
 
 /// A node's assessment of its own connectivity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sight {
+pub struct Connectivity {
     /// How many members it reaches.
     pub reach: Reach,
     /// Evidence that this node is isolated; `None` if there is none.
@@ -101,10 +101,10 @@ pub struct Isolation {
     pub is_certain: bool,
 }
 
-impl Sight {
+impl Connectivity {
     /// Assesses connectivity from the status of the other members and of the local network.
-    pub fn of<'a>(others: impl IntoIterator<Item = &'a Standing>, network: &Network) -> Self {
-        let others: Vec<&Standing> = others.into_iter().collect();
+    pub fn of<'a>(others: impl IntoIterator<Item = &'a MemberStatus>, network: &Network) -> Self {
+        let others: Vec<&MemberStatus> = others.into_iter().collect();
         let count = |states: &[State]| others.iter().filter(|o| states.contains(&o.state)).count();
         let reach = Reach { members: others.len() + 1, reached: count(&[State::Alive]) + 1 };
         // A member that sent a leave message is silent because it left or was stopped, not because
@@ -112,16 +112,17 @@ impl Sight {
         let expected = others.len() - count(&[State::Left]);
         // Members never seen since this agent started all appear to have failed at startup. If any
         // other member is reachable, they may have been gone for long, so they do not count.
-        let never = |o: &Standing| o.why == Why::NeverHeard || !o.was_alive;
-        let counts = |o: &&Standing| o.state == State::Down && (reach.reached == 1 || !never(o));
-        let mut silent: Vec<&Standing> = others.iter().copied().filter(counts).collect();
+        let never = |o: &MemberStatus| o.why == StateReason::NeverHeard || !o.was_alive;
+        let counts =
+            |o: &&MemberStatus| o.state == State::Down && (reach.reached == 1 || !never(o));
+        let mut silent: Vec<&MemberStatus> = others.iter().copied().filter(counts).collect();
         silent.sort_by_key(|o| o.since);
         let is_certain = network.is_dead()
             && reach.reached == 1
             && count(&[State::Suspect, State::Down, State::Unknown]) > 0;
-        let together = |first: &Standing| {
+        let together = |first: &MemberStatus| {
             let later = silent.iter().filter(|o| o.since >= first.since);
-            later.filter(|o| o.since - first.since <= AT_ONCE).count()
+            later.filter(|o| o.since - first.since <= CORRELATION_WINDOW).count()
         };
         let at_once = silent.iter().map(|first| together(first)).max().unwrap_or(0);
         let is_likely = at_once >= SILENT_MIN && at_once * 2 > expected;
@@ -130,7 +131,7 @@ impl Sight {
             since_the_start: reach.reached == 1
                 && !silent.is_empty()
                 && silent.iter().all(|o| never(o)),
-            down: network.down(),
+            down: network.down_interfaces(),
             is_gone: *network == Network::Gone,
             is_certain,
         });
@@ -139,7 +140,7 @@ impl Sight {
 
     /// Returns whether this node's view is reliable enough to suggest removing a member that looks
     /// dead.
-    pub fn tells_who_is_gone(&self) -> bool {
+    pub fn can_suggest_removal(&self) -> bool {
         !self.reach.is_minority() && self.isolation.is_none()
     }
 
@@ -158,12 +159,12 @@ impl Isolation {
             (_, false) => "look at this host's cable first (`ip link`): the others may be up",
             _ => "look at this host's network first: the others may be up",
         };
-        format!("{look}; {MEET}")
+        format!("{look}; {RECONNECT_HINT}")
     }
 }
 
 /// Advice for the case that addresses changed on both sides, so that neither finds the other.
-pub const MEET: &str = "if addresses changed, get fresh Join Information on one of them (`peerage invite`), then here \
+pub const RECONNECT_HINT: &str = "if addresses changed, get fresh Join Information on one of them (`peerage invite`), then here \
      `peerage reconnect TOKEN`";
 
 impl fmt::Display for Isolation {
@@ -190,13 +191,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::liveness::Tried;
+    use crate::liveness::ProbeAttempts;
 
-    fn stands(state: State, since_s: u64) -> Standing {
-        Standing {
+    fn status(state: State, since_s: u64) -> MemberStatus {
+        MemberStatus {
             state,
             since: Duration::from_secs(since_s),
-            why: Why::NoAnswer { tried: Tried::default() },
+            why: StateReason::NoAnswer { tried: ProbeAttempts::default() },
             boot: None,
             heard: Some(Duration::ZERO),
             was_alive: true,
@@ -204,88 +205,122 @@ mod tests {
         }
     }
 
-    fn network(cards: &[(&str, bool)]) -> Network {
-        let card = |(name, is_up): &(&str, bool)| Card { name: (*name).into(), is_up: *is_up };
+    fn network_with(cards: &[(&str, bool)]) -> Network {
+        let card =
+            |(name, is_up): &(&str, bool)| NetworkCard { name: (*name).into(), is_up: *is_up };
         Network::Cards(cards.iter().map(card).collect())
     }
 
-    fn up() -> Network {
-        network(&[("eth0", true)])
+    fn working_network() -> Network {
+        network_with(&[("eth0", true)])
     }
 
-    fn said(others: &[Standing], network: &Network) -> Option<String> {
-        Sight::of(others, network).isolation.map(|isolation| isolation.to_string())
+    fn isolation_message(others: &[MemberStatus], network: &Network) -> Option<String> {
+        Connectivity::of(others, network).isolation.map(|isolation| isolation.to_string())
     }
 
     #[test]
-    fn where_all_fall_silent_at_once_the_first_words_are_about_this_host() {
-        let all = [stands(State::Down, 10), stands(State::Down, 14), stands(State::Down, 13)];
-        assert_eq!(said(&all, &up()).unwrap(), "this node reaches nobody");
-        let pulled = network(&[("eth0", false)]);
-        assert_eq!(said(&all, &pulled).unwrap(), "this node reaches nobody; eth0 is down");
-        let both = network(&[("eth0", false), ("eth1", false)]);
-        assert_eq!(said(&all, &both).unwrap(), "this node reaches nobody; eth0, eth1 are down");
+    fn simultaneous_failures_suggest_isolation() {
+        let all = [status(State::Down, 10), status(State::Down, 14), status(State::Down, 13)];
+        assert_eq!(
+            isolation_message(&all, &working_network()).unwrap(),
+            "this node reaches nobody"
+        );
+        let pulled = network_with(&[("eth0", false)]);
+        assert_eq!(
+            isolation_message(&all, &pulled).unwrap(),
+            "this node reaches nobody; eth0 is down"
+        );
+        let both = network_with(&[("eth0", false), ("eth1", false)]);
+        assert_eq!(
+            isolation_message(&all, &both).unwrap(),
+            "this node reaches nobody; eth0, eth1 are down"
+        );
         let gone = "this node reaches nobody; this host has no address but its loopback";
-        assert_eq!(said(&all, &Network::Gone).unwrap(), gone);
-        let sight = Sight::of(&all, &up());
-        assert!(!sight.tells_who_is_gone() && sight.needs_force_to_remove());
-        let most = [&all[..], &[stands(State::Alive, 1)]].concat();
-        assert_eq!(said(&most, &up()).unwrap(), "this node reaches 1 of 4 other members");
+        assert_eq!(isolation_message(&all, &Network::Gone).unwrap(), gone);
+        let connectivity = Connectivity::of(&all, &working_network());
+        assert!(!connectivity.can_suggest_removal() && connectivity.needs_force_to_remove());
+        let most = [&all[..], &[status(State::Alive, 1)]].concat();
+        assert_eq!(
+            isolation_message(&most, &working_network()).unwrap(),
+            "this node reaches 1 of 4 other members"
+        );
     }
 
     #[test]
-    fn a_card_that_is_down_is_known_before_the_others_are_missed() {
-        let pulled = network(&[("eth0", false)]);
-        let soon = [stands(State::Suspect, 10)];
-        assert_eq!(said(&soon, &pulled).unwrap(), "this node reaches nobody; eth0 is down");
-        assert_eq!(said(&soon, &up()), None);
+    fn interface_down_is_reported_before_members_fail() {
+        let pulled = network_with(&[("eth0", false)]);
+        let soon = [status(State::Suspect, 10)];
+        assert_eq!(
+            isolation_message(&soon, &pulled).unwrap(),
+            "this node reaches nobody; eth0 is down"
+        );
+        assert_eq!(isolation_message(&soon, &working_network()), None);
         // A second working interface may carry all the traffic.
-        assert_eq!(said(&soon, &network(&[("eth0", false), ("eth1", true)])), None);
-        assert_eq!(said(&[stands(State::Alive, 1)], &pulled), None, "it is reached all the same");
-        assert!(Sight::of(&soon, &pulled).needs_force_to_remove(), "one of two");
+        assert_eq!(
+            isolation_message(&soon, &network_with(&[("eth0", false), ("eth1", true)])),
+            None
+        );
+        assert_eq!(
+            isolation_message(&[status(State::Alive, 1)], &pulled),
+            None,
+            "it is reached all the same"
+        );
+        assert!(Connectivity::of(&soon, &pulled).needs_force_to_remove(), "one of two");
     }
 
     #[test]
-    fn one_that_dies_alone_and_those_that_die_one_by_one_are_just_dead() {
-        assert_eq!(said(&[stands(State::Down, 1)], &up()), None, "one of two");
-        let one_of_three = [stands(State::Down, 1), stands(State::Alive, 0)];
-        assert_eq!(said(&one_of_three, &up()), None);
-        assert!(Sight::of(&one_of_three, &up()).tells_who_is_gone());
-        let over_days = [stands(State::Down, 10), stands(State::Down, 90_000)];
-        assert_eq!(said(&over_days, &up()), None);
+    fn single_or_gradual_failures_are_not_isolation() {
+        assert_eq!(
+            isolation_message(&[status(State::Down, 1)], &working_network()),
+            None,
+            "one of two"
+        );
+        let one_of_three = [status(State::Down, 1), status(State::Alive, 0)];
+        assert_eq!(isolation_message(&one_of_three, &working_network()), None);
+        assert!(Connectivity::of(&one_of_three, &working_network()).can_suggest_removal());
+        let over_days = [status(State::Down, 10), status(State::Down, 90_000)];
+        assert_eq!(isolation_message(&over_days, &working_network()), None);
         // From this node's point of view, it is the last remaining member.
-        assert!(Sight::of(&over_days, &up()).needs_force_to_remove());
+        assert!(Connectivity::of(&over_days, &working_network()).needs_force_to_remove());
     }
 
     #[test]
-    fn agents_that_were_stopped_do_not_make_a_node_look_cut_off() {
-        let stopped = [stands(State::Left, 1), stands(State::Left, 1), stands(State::Down, 2)];
-        assert_eq!(said(&stopped, &up()), None);
-        let silent = [stands(State::Left, 1), stands(State::Down, 1), stands(State::Down, 2)];
-        assert!(said(&silent, &up()).is_some());
+    fn stopped_agents_do_not_suggest_isolation() {
+        let stopped = [status(State::Left, 1), status(State::Left, 1), status(State::Down, 2)];
+        assert_eq!(isolation_message(&stopped, &working_network()), None);
+        let silent = [status(State::Left, 1), status(State::Down, 1), status(State::Down, 2)];
+        assert!(isolation_message(&silent, &working_network()).is_some());
     }
 
     #[test]
-    fn who_heard_of_nobody_since_its_start_is_told_how_to_meet_them() {
-        let never = |state| Standing { why: Why::NeverHeard, was_alive: false, ..stands(state, 3) };
+    fn node_isolated_since_start_gets_reconnect_hint() {
+        let never = |state| MemberStatus {
+            why: StateReason::NeverHeard,
+            was_alive: false,
+            ..status(state, 3)
+        };
         let all = [never(State::Down), never(State::Down)];
-        let isolation = Sight::of(&all, &up()).isolation.expect("it is alone");
+        let isolation = Connectivity::of(&all, &working_network()).isolation.expect("it is alone");
         assert_eq!(isolation.to_string(), "this node reaches nobody since its agent started");
         assert!(isolation.hint().contains("peerage reconnect TOKEN"), "{}", isolation.hint());
         // In the first seconds, the state of every member is still unknown.
-        assert_eq!(said(&[never(State::Unknown), never(State::Unknown)], &up()), None);
+        assert_eq!(
+            isolation_message(&[never(State::Unknown), never(State::Unknown)], &working_network()),
+            None
+        );
     }
 
     proptest! {
         /// The smaller side of a partition never removes members without `--force`.
         #[test]
-        fn a_side_that_is_the_smaller_always_needs_force(here in 1usize..20, there in 1usize..20) {
+        fn minority_side_always_needs_force(here in 1usize..20, there in 1usize..20) {
             prop_assume!(here < there);
-            let alive = (1..here).map(|_| stands(State::Alive, 0));
-            let others: Vec<_> = alive.chain((0..there).map(|_| stands(State::Down, 5))).collect();
-            let sight = Sight::of(&others, &up());
-            prop_assert!(sight.needs_force_to_remove() && !sight.tells_who_is_gone());
-            prop_assert_eq!(sight.reach, Reach { members: here + there, reached: here });
+            let alive = (1..here).map(|_| status(State::Alive, 0));
+            let others: Vec<_> = alive.chain((0..there).map(|_| status(State::Down, 5))).collect();
+            let connectivity = Connectivity::of(&others, &working_network());
+            prop_assert!(connectivity.needs_force_to_remove() && !connectivity.can_suggest_removal());
+            prop_assert_eq!(connectivity.reach, Reach { members: here + there, reached: here });
         }
     }
 }

@@ -80,8 +80,8 @@ impl FromStr for HostName {
         if text.len() > HOST_NAME_BYTES_MAX {
             return Err(HostNameError::TooLong(text.len()));
         }
-        let stands = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if let Some(wrong) = text.chars().find(|c| !stands(*c)) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        if let Some(wrong) = text.chars().find(|c| !is_allowed(*c)) {
             return Err(HostNameError::Character(wrong));
         }
         for label in text.split('.') {
@@ -261,7 +261,7 @@ impl FromStr for Address {
 /// The binary encoding. The first two variants match those of [`SocketAddr`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "SocketAddr")]
-enum Binary {
+enum WireAddress {
     V4(SocketAddrV4),
     V6(SocketAddrV6),
     Name(HostName, u16),
@@ -273,9 +273,9 @@ impl Serialize for Address {
             return serializer.collect_str(self);
         }
         let binary = match self {
-            Self::Ip(SocketAddr::V4(address)) => Binary::V4(*address),
-            Self::Ip(SocketAddr::V6(address)) => Binary::V6(*address),
-            Self::Name { host, port } => Binary::Name(host.clone(), *port),
+            Self::Ip(SocketAddr::V4(address)) => WireAddress::V4(*address),
+            Self::Ip(SocketAddr::V6(address)) => WireAddress::V6(*address),
+            Self::Name { host, port } => WireAddress::Name(host.clone(), *port),
         };
         binary.serialize(serializer)
     }
@@ -287,10 +287,10 @@ impl<'de> Deserialize<'de> for Address {
             let text = String::deserialize(deserializer)?;
             return text.parse().map_err(serde::de::Error::custom);
         }
-        Ok(match Binary::deserialize(deserializer)? {
-            Binary::V4(address) => Self::Ip(address.into()),
-            Binary::V6(address) => Self::Ip(address.into()),
-            Binary::Name(host, port) => Self::Name { host, port },
+        Ok(match WireAddress::deserialize(deserializer)? {
+            WireAddress::V4(address) => Self::Ip(address.into()),
+            WireAddress::V6(address) => Self::Ip(address.into()),
+            WireAddress::Name(host, port) => Self::Name { host, port },
         })
     }
 }
@@ -301,34 +301,34 @@ impl<'de> Deserialize<'de> for Address {
 /// # Errors
 /// If the list is malformed.
 pub fn known<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
-    let all = Vec::<Known>::deserialize(deserializer)?;
-    Ok(all.into_iter().filter_map(|Known(address)| address).collect())
+    let all = Vec::<MaybeAddress>::deserialize(deserializer)?;
+    Ok(all.into_iter().filter_map(|MaybeAddress(address)| address).collect())
 }
 
 /// An address, or `None` if this version does not know its kind.
-struct Known(Option<Address>);
+struct MaybeAddress(Option<Address>);
 
-impl<'de> Deserialize<'de> for Known {
+impl<'de> Deserialize<'de> for MaybeAddress {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(KnownVisitor)
+        deserializer.deserialize_any(MaybeAddressVisitor)
     }
 }
 
-struct KnownVisitor;
+struct MaybeAddressVisitor;
 
-impl<'de> Visitor<'de> for KnownVisitor {
-    type Value = Known;
+impl<'de> Visitor<'de> for MaybeAddressVisitor {
+    type Value = MaybeAddress;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an address")
     }
 
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Known, E> {
-        Ok(Known(text.parse().ok()))
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<MaybeAddress, E> {
+        Ok(MaybeAddress(text.parse().ok()))
     }
 
-    /// Reads the encoding of [`Binary`]: a map from the variant name to its content.
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Known, A::Error> {
+    /// Reads the encoding of [`WireAddress`]: a map from the variant name to its content.
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<MaybeAddress, A::Error> {
         let mut address = None;
         while let Some(kind) = map.next_key::<String>()? {
             match &*kind {
@@ -341,7 +341,7 @@ impl<'de> Visitor<'de> for KnownVisitor {
                 _ => drop(map.next_value::<IgnoredAny>()?),
             }
         }
-        Ok(Known(address))
+        Ok(MaybeAddress(address))
     }
 }
 
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_one_whatever_its_case_and_with_a_dot_at_its_end() {
+    fn host_name_ignores_case_and_trailing_dot() {
         for text in ["pve-1.example.org", "PVE-1.Example.ORG", "pve-1.example.org."] {
             assert_eq!(name(text).unwrap().as_str(), "pve-1.example.org", "{text}");
         }
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_the_reason() {
+    fn invalid_host_name_is_rejected_with_reason() {
         let refused = |text: &str| name(text).unwrap_err();
         for text in ["", "."] {
             assert_eq!(refused(text), HostNameError::Empty);
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn localhost_and_what_is_under_it_is_the_host_itself() {
+    fn localhost_and_subdomains_are_loopback() {
         for (text, is) in [("localhost:1", true), ("a.LOCALHOST:1", true), ("localhost.a:1", false)]
         {
             assert_eq!(text.parse::<Address>().unwrap().is_loopback(), is, "{text}");
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_a_port() {
+    fn address_requires_a_port() {
         for text in ["pve-1", "192.0.2.7", "pve-1:", "pve-1:99999", "pve-1:x"] {
             assert_eq!(text.parse::<Address>(), Err(AddressError::NoPort), "{text}");
         }
@@ -447,7 +447,7 @@ mod tests {
 
     /// Otherwise a node that adds a new kind of address would become unreachable at all of them.
     #[test]
-    fn of_a_list_the_addresses_that_only_a_newer_version_knows_are_left_out() {
+    fn unknown_address_kinds_are_skipped() {
         #[derive(Serialize)]
         enum Newer {
             Anywhere,
@@ -470,7 +470,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_address_reads_back_from_each_of_its_forms(address in address()) {
+        fn address_round_trips_in_all_formats(address in address()) {
             prop_assert_eq!(&address.to_string().parse::<Address>().unwrap(), &address);
             let json = serde_json::to_string(&address).unwrap();
             prop_assert_eq!(&json, &format!("{:?}", address.to_string()));
@@ -480,7 +480,7 @@ mod tests {
         }
 
         #[test]
-        fn a_list_reads_back(addresses in prop::collection::vec(address(), 0..5)) {
+        fn address_list_round_trips(addresses in prop::collection::vec(address(), 0..5)) {
             let list = List { addresses };
             let bytes = codec::encode(&list);
             prop_assert_eq!(&codec::decode::<List>(&bytes, bytes.len()).unwrap(), &list);
@@ -490,12 +490,12 @@ mod tests {
 
         /// Otherwise existing Join Information would fail signature verification.
         #[test]
-        fn an_ip_address_has_the_binary_form_that_it_always_had(address: SocketAddr) {
+        fn ip_address_encodes_like_socket_addr(address: SocketAddr) {
             prop_assert_eq!(codec::encode(&Address::Ip(address)), codec::encode(&address));
         }
 
         #[test]
-        fn no_name_reads_as_an_ip_address(text in "[a-fx0-9.]{1,20}") {
+        fn host_name_never_parses_as_an_ip_address(text in "[a-fx0-9.]{1,20}") {
             if let Ok(name) = text.parse::<HostName>() {
                 prop_assert!(name.as_str().parse::<IpAddr>().is_err());
                 prop_assert_eq!(name.as_str().parse::<HostName>(), Ok(name.clone()));
@@ -503,7 +503,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_text_does_no_harm(text in "\\PC*") {
+        fn parsing_arbitrary_text_does_not_panic(text in "\\PC*") {
             let _ = text.parse::<Address>();
         }
     }

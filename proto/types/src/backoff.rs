@@ -26,7 +26,7 @@ impl Backoff {
 
     /// Like [`wait`](Self::wait), with jitter: `random`, from 0 to 1, selects between half and all
     /// of the delay.
-    pub fn drawn(&self, before: u32, random: f64) -> Duration {
+    pub fn jittered_wait(&self, before: u32, random: f64) -> Duration {
         self.wait(before).mul_f64(0.5 + 0.5 * random.clamp(0.0, 1.0))
     }
 }
@@ -41,7 +41,7 @@ mod tests {
     const LONGEST: Duration = Duration::from_secs(5);
 
     #[test]
-    fn a_wait_doubles_to_its_bound_and_stays_there() {
+    fn delay_doubles_up_to_the_maximum() {
         let waits: Vec<u128> =
             (0..8).map(|before| Backoff::new(FIRST, LONGEST).wait(before).as_millis()).collect();
         assert_eq!(waits, [100, 200, 400, 800, 1600, 3200, 5000, 5000]);
@@ -50,7 +50,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn waits_never_shrink_and_stay_within_their_bounds(
+        fn delays_are_monotonic_and_bounded(
             first in 1u64..100_000, longest in 1u64..10_000_000, before in any::<u32>(),
         ) {
             let (first, longest) = (Duration::from_millis(first), Duration::from_millis(longest));
@@ -62,12 +62,12 @@ mod tests {
         }
 
         #[test]
-        fn a_drawn_wait_is_in_the_upper_half(before in 0u32..40, random in 0.0f64..=1.0) {
+        fn jittered_delay_is_in_the_upper_half(before in 0u32..40, random in 0.0f64..=1.0) {
             let backoff = Backoff::new(FIRST, LONGEST);
-            let (drawn, wait) = (backoff.drawn(before, random), backoff.wait(before));
+            let (drawn, wait) = (backoff.jittered_wait(before, random), backoff.wait(before));
             prop_assert!(drawn >= wait / 2 && drawn <= wait);
-            prop_assert_eq!(backoff.drawn(before, 0.0), wait / 2);
-            prop_assert_eq!(backoff.drawn(before, 1.0), wait);
+            prop_assert_eq!(backoff.jittered_wait(before, 0.0), wait / 2);
+            prop_assert_eq!(backoff.jittered_wait(before, 1.0), wait);
         }
     }
 }

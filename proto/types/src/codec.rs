@@ -66,16 +66,16 @@ pub fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
 }
 
 /// Returns whether the encoded value fits in the buffer, which is overwritten.
-pub fn fits<T: Serialize>(value: &T, mut room: &mut [u8]) -> bool {
-    rmp_serde::encode::write_named(&mut room, value).is_ok()
+pub fn fits<T: Serialize>(value: &T, mut buffer: &mut [u8]) -> bool {
+    rmp_serde::encode::write_named(&mut buffer, value).is_ok()
 }
 
 /// Returns whether `bytes` equals the [`encode`] output for `value`, without allocating.
-pub fn is_form_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
+pub fn encodes_to<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
     /// A writer that compares its input with the remaining expected bytes.
-    struct Expected<'b>(&'b [u8]);
+    struct ComparingWriter<'b>(&'b [u8]);
 
-    impl io::Write for Expected<'_> {
+    impl io::Write for ComparingWriter<'_> {
         fn write(&mut self, next: &[u8]) -> io::Result<usize> {
             self.0 = self.0.strip_prefix(next).ok_or(io::ErrorKind::InvalidData)?;
             Ok(next.len())
@@ -86,7 +86,7 @@ pub fn is_form_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
         }
     }
 
-    let mut expected = Expected(bytes);
+    let mut expected = ComparingWriter(bytes);
     rmp_serde::encode::write_named(&mut expected, value).is_ok() && expected.0.is_empty()
 }
 
@@ -100,7 +100,7 @@ pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T
     }
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
     deserializer.set_max_depth(DEPTH_MAX);
-    let value = T::deserialize(&mut deserializer).map_err(|error| unreadable(&error))?;
+    let value = T::deserialize(&mut deserializer).map_err(|error| classify_error(&error))?;
     // The zero-copy reader does not expose its position, so detect the end by failing to read
     // another marker.
     match bool::deserialize(&mut deserializer) {
@@ -111,14 +111,16 @@ pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T
 
 /// Classifies a decoding error. serde reports an unknown variant only in its message, whose wording
 /// a test pins.
-fn unreadable(error: &rmp_serde::decode::Error) -> DecodeError {
-    let words = error.to_string();
-    match words.strip_prefix("unknown variant `").and_then(|rest| rest.rsplit_once("`, expected "))
+fn classify_error(error: &rmp_serde::decode::Error) -> DecodeError {
+    let message = error.to_string();
+    match message
+        .strip_prefix("unknown variant `")
+        .and_then(|rest| rest.rsplit_once("`, expected "))
     {
         Some((variant, _)) => {
             DecodeError::Unknown(variant.chars().take(UNKNOWN_CHARS_MAX).collect())
         }
-        None => DecodeError::Malformed(words),
+        None => DecodeError::Malformed(message),
     }
 }
 
@@ -160,13 +162,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_long_is_refused_before_it_is_read() {
+    fn oversized_input_is_rejected_before_decoding() {
         let error = decode::<Value>(&[0xc0; 9], 8).unwrap_err();
         assert_eq!(error, DecodeError::TooLong { found: 9, bound: 8 });
     }
 
     #[test]
-    fn any_byte_behind_the_value_is_refused() {
+    fn trailing_bytes_are_rejected() {
         for byte in 0..=u8::MAX {
             assert_eq!(decode::<u8>(&[1, byte], 8), Err(DecodeError::LeftOver), "{byte}");
         }
@@ -179,14 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_is_not_there_allocates_nothing() {
+    fn forged_length_does_not_allocate() {
         // An array and a string that claim 4 GiB of content.
         assert!(decode::<Vec<u64>>(&[0xdd, 0xff, 0xff, 0xff, 0xff], 16).is_err());
         assert!(decode::<String>(&[0xdb, 0xff, 0xff, 0xff, 0xff], 16).is_err());
     }
 
     #[test]
-    fn a_variant_that_only_a_newer_version_knows_is_told_apart_from_damage() {
+    fn unknown_variant_is_distinguished_from_corruption() {
         #[derive(Debug, Serialize, serde::Deserialize)]
         enum Newer {
             Bare,
@@ -217,22 +219,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sizes_and_forms_are_told_without_making_them(text in "[a-zé]{0,9}[\\x00-\\x7f]{0,3}[a-zé]{0,9}") {
+        fn size_and_encoding_checks_match_real_encoding(text in "[a-zé]{0,9}[\\x00-\\x7f]{0,3}[a-zé]{0,9}") {
             let value = Value::from(text);
             prop_assert_eq!(json_bytes(&value), value.to_string().len());
             let bytes = encode(&value);
-            prop_assert!(is_form_of(&value, &bytes) && !is_form_of(&value, &bytes[1..]));
-            prop_assert!(!is_form_of(&value, &[&bytes[..], &[0]].concat()));
+            prop_assert!(encodes_to(&value, &bytes) && !encodes_to(&value, &bytes[1..]));
+            prop_assert!(!encodes_to(&value, &[&bytes[..], &[0]].concat()));
         }
 
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..4096)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..4096)) {
             let _ = decode::<Value>(&bytes, 4096);
         }
     }
 
     #[test]
-    fn json_goes_there_and_back() {
+    fn json_value_round_trips() {
         let value = json!({"a": [1, -1, 1.5, null, true], "b": {"c": "d"}, "big": u64::MAX});
         assert_eq!(decode::<Value>(&encode(&value), 1024).unwrap(), value);
         assert_eq!(json_depth(&value), 2);

@@ -46,7 +46,7 @@ macro_rules! byte_id {
         impl Ord for $name {
             #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
-                in_order(&self.0, &other.0)
+                compare_ids(&self.0, &other.0)
             }
         }
 
@@ -193,7 +193,7 @@ byte_id!(
 /// Compares IDs bytewise. Most map keys contain IDs, which are usually equal or differ in the first
 /// byte; neither case needs a call to `memcmp`.
 #[inline]
-fn in_order<const LEN: usize>(one: &[u8; LEN], other: &[u8; LEN]) -> Ordering {
+fn compare_ids<const LEN: usize>(one: &[u8; LEN], other: &[u8; LEN]) -> Ordering {
     one[0].cmp(&other[0]).then_with(|| if one == other { Ordering::Equal } else { one.cmp(other) })
 }
 
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_reads_back_from_text_json_and_bytes() {
+    fn id_round_trips_as_text_json_and_bytes() {
         let id = NodeId([7; 32]);
         assert_eq!(id.to_string().parse::<NodeId>().unwrap(), id);
         let json = serde_json::to_string(&id).unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_length_is_named() {
+    fn wrong_length_is_reported() {
         let error = "abcd".parse::<DataCenterId>().unwrap_err();
         assert_eq!(error.to_string(), "an id of 32 hex digits was expected, not \"abcd\"");
         assert!(rmp_serde::from_slice::<NodeId>(&[0xc4, 2, 1, 2]).is_err());

@@ -56,7 +56,7 @@ pub const SIGNATURE_LEN: usize = 64;
 /// The data was signed with a different key, or was tampered with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the signature does not verify")]
-pub struct BadSignature;
+pub struct SignatureError;
 
 /// An Ed25519 key pair. The private key is exposed only through [`Keypair::seed`], and is zeroized
 /// on drop.
@@ -89,7 +89,7 @@ impl Keypair {
 
     /// Signs `bytes` in the given domain.
     pub fn sign(&self, domain: Domain, bytes: &[u8]) -> [u8; SIGNATURE_LEN] {
-        self.key.sign(&tagged(domain, bytes)).to_bytes()
+        self.key.sign(&with_domain_tag(domain, bytes)).to_bytes()
     }
 }
 
@@ -103,13 +103,13 @@ impl NodeId {
     /// Verifies that this node signed `bytes` in the given domain.
     ///
     /// # Errors
-    /// [`BadSignature`] if it did not, or if the ID is not a curve point or has small order.
+    /// [`SignatureError`] if it did not, or if the ID is not a curve point or has small order.
     pub fn verify(
         &self,
         domain: Domain,
         bytes: &[u8],
         signature: &[u8; SIGNATURE_LEN],
-    ) -> Result<(), BadSignature> {
+    ) -> Result<(), SignatureError> {
         verify(&self.0, domain, bytes, signature)
     }
 }
@@ -118,18 +118,18 @@ impl InviteId {
     /// Verifies that the invitation's holder signed `bytes` in the given domain.
     ///
     /// # Errors
-    /// [`BadSignature`] if it did not.
+    /// [`SignatureError`] if it did not.
     pub fn verify(
         &self,
         domain: Domain,
         bytes: &[u8],
         signature: &[u8; SIGNATURE_LEN],
-    ) -> Result<(), BadSignature> {
+    ) -> Result<(), SignatureError> {
         verify(&self.0, domain, bytes, signature)
     }
 }
 
-fn tagged(domain: Domain, bytes: &[u8]) -> Vec<u8> {
+fn with_domain_tag(domain: Domain, bytes: &[u8]) -> Vec<u8> {
     [domain.tag(), bytes].concat()
 }
 
@@ -140,10 +140,10 @@ fn verify(
     domain: Domain,
     bytes: &[u8],
     signature: &[u8; SIGNATURE_LEN],
-) -> Result<(), BadSignature> {
-    let key = VerifyingKey::from_bytes(public).map_err(|_| BadSignature)?;
-    key.verify_strict(&tagged(domain, bytes), &Signature::from_bytes(signature))
-        .map_err(|_| BadSignature)
+) -> Result<(), SignatureError> {
+    let key = VerifyingKey::from_bytes(public).map_err(|_| SignatureError)?;
+    key.verify_strict(&with_domain_tag(domain, bytes), &Signature::from_bytes(signature))
+        .map_err(|_| SignatureError)
 }
 
 #[cfg(test)]
@@ -151,17 +151,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_holds_for_its_bytes_its_domain_and_its_signer_only() {
+    fn signature_is_bound_to_bytes_domain_and_signer() {
         let (mine, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
         let signature = mine.sign(Domain::Change, b"nas1");
         assert_eq!(mine.node_id().verify(Domain::Change, b"nas1", &signature), Ok(()));
-        assert_eq!(mine.node_id().verify(Domain::Change, b"nas2", &signature), Err(BadSignature));
-        assert_eq!(mine.node_id().verify(Domain::Invite, b"nas1", &signature), Err(BadSignature));
-        assert_eq!(other.node_id().verify(Domain::Change, b"nas1", &signature), Err(BadSignature));
+        assert_eq!(mine.node_id().verify(Domain::Change, b"nas2", &signature), Err(SignatureError));
+        assert_eq!(mine.node_id().verify(Domain::Invite, b"nas1", &signature), Err(SignatureError));
+        assert_eq!(
+            other.node_id().verify(Domain::Change, b"nas1", &signature),
+            Err(SignatureError)
+        );
     }
 
     #[test]
-    fn a_key_shows_no_secret() {
+    fn debug_output_hides_the_private_key() {
         let key = Keypair::from_seed([3; 32]);
         assert!(!format!("{key:?}").contains("0303"));
         assert_eq!(Keypair::from_seed(key.seed()).node_id(), key.node_id());

@@ -2,18 +2,18 @@
 //! values, rate limits and backoff.
 
 pub mod address;
-pub mod allowance;
 pub mod backoff;
 pub mod codec;
 pub mod hash;
 pub mod id;
 pub mod identity;
 pub mod links;
+pub mod log_throttle;
 pub mod notice;
-pub mod repeats;
 pub mod sealing;
 pub mod skew;
 pub mod text;
 pub mod time;
+pub mod token_bucket;
 pub mod values;
 pub mod web_request;

@@ -32,7 +32,7 @@ const HOLD: Backoff = Backoff::new(HOLD_MIN, HOLD_MAX);
 
 /// Time without a change after which the hold-down resets to [`HOLD_MIN`]. It must exceed
 /// [`HOLD_MAX`], or even a permanently flapping interface would reset it every time.
-const CALM_AFTER: Duration = Duration::from_secs(900);
+const HOLD_RESET_AFTER: Duration = Duration::from_secs(900);
 
 /// The reason that a link or a list of links is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,7 +83,7 @@ pub enum LinkError {
     Name(String),
     /// The same address is given twice.
     #[error("{0} is given twice")]
-    Twice(Place),
+    Twice(LinkAddress),
     /// No link is given.
     #[error("no link is given")]
     None,
@@ -99,14 +99,14 @@ pub enum LinkError {
 /// An IP address or DNS name, with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Place {
+pub struct LinkAddress {
     /// The host; an IP address is never an IPv4-mapped IPv6 address.
     pub host: Host,
     /// The port; `None` means the agent's listening port.
     pub port: Option<u16>,
 }
 
-impl Place {
+impl LinkAddress {
     /// Returns the full address, using `port` if none is specified.
     pub fn with_port(&self, port: u16) -> Address {
         let port = self.port.unwrap_or(port);
@@ -117,30 +117,30 @@ impl Place {
     }
 
     /// Parses a DNS name with an optional port.
-    fn named(text: &str) -> Result<Self, LinkError> {
+    fn parse_name(text: &str) -> Result<Self, LinkError> {
         let is_ipv6 = text.contains(['[', ']']) || text.matches(':').count() > 1;
         if text.is_empty() || is_ipv6 {
-            return Err(LinkError::NoAddress(cut(text)));
+            return Err(LinkError::NoAddress(truncate(text)));
         }
         let (host, port) = match text.split_once(':') {
             Some((host, port)) => (host, Some(port)),
             None => (text, None),
         };
-        let no_name = |why| LinkError::NoName { text: cut(text), why };
+        let no_name = |why| LinkError::NoName { text: truncate(text), why };
         let host = match host.parse::<IpAddr>() {
             Ok(ip) => Host::Ip(ip),
             Err(_) => Host::Name(host.parse::<HostName>().map_err(no_name)?),
         };
         let port = port.map(str::parse).transpose();
-        let port = port.map_err(|_| LinkError::NoPort(cut(text)))?;
+        let port = port.map_err(|_| LinkError::NoPort(truncate(text)))?;
         match port {
-            Some(0) => Err(LinkError::Nowhere(cut(text))),
+            Some(0) => Err(LinkError::Nowhere(truncate(text))),
             port => Ok(Self { host, port }),
         }
     }
 }
 
-impl FromStr for Place {
+impl FromStr for LinkAddress {
     type Err = LinkError;
 
     fn from_str(text: &str) -> Result<Self, LinkError> {
@@ -149,25 +149,25 @@ impl FromStr for Place {
             (Ok(ip), _) => (ip, None),
             (_, Ok(address)) => (address.ip(), Some(address.port())),
             // A `%` introduces an interface name, which only link-local addresses need.
-            _ if text.contains('%') => return Err(LinkError::LinkLocal(cut(text))),
-            _ => return Self::named(text),
+            _ if text.contains('%') => return Err(LinkError::LinkLocal(truncate(text))),
+            _ => return Self::parse_name(text),
         };
         let ip = ip.to_canonical();
         if matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
-            return Err(LinkError::LinkLocal(cut(text)));
+            return Err(LinkError::LinkLocal(truncate(text)));
         }
         let broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
         if ip.is_unspecified() || ip.is_multicast() || broadcast || port == Some(0) {
-            return Err(LinkError::Nowhere(cut(text)));
+            return Err(LinkError::Nowhere(truncate(text)));
         }
         if is_reserved(ip) {
-            return Err(LinkError::Reserved(cut(text)));
+            return Err(LinkError::Reserved(truncate(text)));
         }
         Ok(Self { host: Host::Ip(ip), port })
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for LinkAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.port {
             Some(port) => self.with_port(port).fmt(f),
@@ -176,7 +176,7 @@ impl fmt::Display for Place {
     }
 }
 
-impl TryFrom<String> for Place {
+impl TryFrom<String> for LinkAddress {
     type Error = LinkError;
 
     fn try_from(text: String) -> Result<Self, LinkError> {
@@ -184,9 +184,9 @@ impl TryFrom<String> for Place {
     }
 }
 
-impl From<Place> for String {
-    fn from(place: Place) -> Self {
-        place.to_string()
+impl From<LinkAddress> for String {
+    fn from(link_address: LinkAddress) -> Self {
+        link_address.to_string()
     }
 }
 
@@ -202,7 +202,7 @@ impl Priority {
     pub const LAST: u8 = u8::MAX;
 
     /// Returns the priority for a zero-based position in an ordered list.
-    pub fn of_place(index: usize) -> Self {
+    pub fn from_index(index: usize) -> Self {
         Self(u8::try_from(index.saturating_add(1)).unwrap_or(Self::LAST))
     }
 }
@@ -226,7 +226,7 @@ impl FromStr for Priority {
     type Err = LinkError;
 
     fn from_str(text: &str) -> Result<Self, LinkError> {
-        let wrong = || LinkError::Priority(format!("{:?}", cut(text)));
+        let wrong = || LinkError::Priority(format!("{:?}", truncate(text)));
         text.parse::<u64>().map_err(|_| wrong())?.try_into()
     }
 }
@@ -247,7 +247,7 @@ impl fmt::Display for Priority {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// The address at which the node is reached.
-    pub address: Place,
+    pub address: LinkAddress,
     /// The link's priority.
     #[serde(default)]
     pub priority: Priority,
@@ -268,7 +268,7 @@ impl fmt::Display for Link {
 ///
 /// # Errors
 /// [`LinkError`] if the list is empty, too long, or has a duplicate or an invalid name.
-pub fn in_order(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
+pub fn validate_and_sort(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
     if links.is_empty() {
         return Err(LinkError::None);
     }
@@ -283,7 +283,7 @@ pub fn in_order(mut links: Vec<Link>) -> Result<Vec<Link>, LinkError> {
             (1..=LINK_NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
         };
         if let Some(name) = link.name.as_ref().filter(|name| !fits(name)) {
-            return Err(LinkError::Name(cut(name)));
+            return Err(LinkError::Name(truncate(name)));
         }
     }
     let names = links.iter().filter(|link| matches!(link.address.host, Host::Name(_))).count();
@@ -308,7 +308,7 @@ pub fn canonical(address: SocketAddr) -> SocketAddr {
 
 /// Returns whether a resolved IP address can identify a host, meaning that it is not unspecified,
 /// multicast, link-local or reserved.
-pub fn leads_to_a_host(ip: IpAddr) -> bool {
+pub fn is_dialable(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     let link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
@@ -335,13 +335,13 @@ pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
 
 /// Returns `addresses` with those whose IP is in `first` moved to the front, in the order of
 /// `first`. The others keep their order.
-pub fn promoted(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
-    let place = |address: &Address| {
+pub fn move_to_front(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
+    let rank = |address: &Address| {
         let ip = address.ip()?.ip();
         first.iter().position(|first| *first == ip)
     };
     let mut ordered = addresses.to_vec();
-    ordered.sort_by_key(|address| place(address).unwrap_or(first.len()));
+    ordered.sort_by_key(|address| rank(address).unwrap_or(first.len()));
     ordered
 }
 
@@ -349,13 +349,13 @@ pub fn promoted(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
 /// immediately and each further one is held back longer, so that a flapping interface does not
 /// cause a stream of writes.
 #[derive(Debug, Clone, Default)]
-pub struct Steadiness {
+pub struct FlapDamper {
     last: Option<Duration>,
     /// Number of announcements before the last one since the hold-down was reset.
     before: u32,
 }
 
-impl Steadiness {
+impl FlapDamper {
     /// Returns how long after `now` (monotonic) a change must wait, or zero if it may be announced
     /// immediately.
     pub fn wait(&self, now: Duration) -> Duration {
@@ -364,14 +364,14 @@ impl Steadiness {
     }
 
     /// Records that a change was announced at `now`.
-    pub fn told(&mut self, now: Duration) {
-        let calm = self.last.is_none_or(|last| now.saturating_sub(last) > CALM_AFTER);
+    pub fn record_announcement(&mut self, now: Duration) {
+        let calm = self.last.is_none_or(|last| now.saturating_sub(last) > HOLD_RESET_AFTER);
         self.before = if calm { 0 } else { self.before.saturating_add(1) };
         self.last = Some(now);
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
@@ -380,13 +380,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_known_to_work_goes_first_and_nothing_is_lost() {
+    fn move_to_front_keeps_all_addresses() {
         let ip = |n: u8| IpAddr::from([10, 0, 0, n]);
         let at = |n: u8| Address::Ip((ip(n), 4747).into());
         let all = [at(1), at(2), at(3), at(4)];
         let first = [ip(9), ip(3), ip(1), ip(3)];
-        assert_eq!(promoted(&all, &first), [at(3), at(1), at(2), at(4)]);
-        assert_eq!(promoted(&all, &[]), all);
+        assert_eq!(move_to_front(&all, &first), [at(3), at(1), at(2), at(4)]);
+        assert_eq!(move_to_front(&all, &[]), all);
     }
 
     fn link(text: &str, priority: u64) -> Link {
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_may_leave_the_port_out_and_reads_back() {
+    fn ip_link_round_trips_with_optional_port() {
         for (text, ip, port) in [
             ("192.0.2.7", "192.0.2.7", None),
             ("192.0.2.7:99", "192.0.2.7", Some(99)),
@@ -406,34 +406,38 @@ mod tests {
             ("[::ffff:192.0.2.7]:99", "192.0.2.7", Some(99)),
             ("169.254.1.2", "169.254.1.2", None),
         ] {
-            let place: Place = text.parse().unwrap();
+            let link_address: LinkAddress = text.parse().unwrap();
             let host = Host::Ip(ip.parse().unwrap());
-            assert_eq!(place, Place { host, port }, "{text}");
-            assert_eq!(place.to_string().parse(), Ok(place), "{text}");
+            assert_eq!(link_address, LinkAddress { host, port }, "{text}");
+            assert_eq!(link_address.to_string().parse(), Ok(link_address), "{text}");
         }
-        let place: Place = "2001:db8::7".parse().unwrap();
-        assert_eq!(place.with_port(5).to_string(), "[2001:db8::7]:5");
+        let link_address: LinkAddress = "2001:db8::7".parse().unwrap();
+        assert_eq!(link_address.with_port(5).to_string(), "[2001:db8::7]:5");
     }
 
     #[test]
-    fn a_place_may_be_a_name_and_reads_back() {
+    fn named_link_round_trips() {
         for (text, name, port) in [
             ("pve-1", "pve-1", None),
             ("PVE-1.Example.org:99", "pve-1.example.org", Some(99)),
             ("my_host.lan.", "my_host.lan", None),
             ("localhost:1", "localhost", Some(1)),
         ] {
-            let place: Place = text.parse().unwrap();
-            assert_eq!(place, Place { host: Host::Name(name.parse().unwrap()), port }, "{text}");
-            assert_eq!(place.to_string().parse(), Ok(place), "{text}");
+            let link_address: LinkAddress = text.parse().unwrap();
+            assert_eq!(
+                link_address,
+                LinkAddress { host: Host::Name(name.parse().unwrap()), port },
+                "{text}"
+            );
+            assert_eq!(link_address.to_string().parse(), Ok(link_address), "{text}");
         }
-        let place: Place = "pve-1.lan".parse().unwrap();
-        assert_eq!(place.with_port(5).to_string(), "pve-1.lan:5");
+        let link_address: LinkAddress = "pve-1.lan".parse().unwrap();
+        assert_eq!(link_address.with_port(5).to_string(), "pve-1.lan:5");
     }
 
     #[test]
-    fn what_no_other_host_can_dial_is_refused_with_the_reason() {
-        let refused = |text: &str| text.parse::<Place>().unwrap_err();
+    fn undialable_address_is_rejected_with_reason() {
+        let refused = |text: &str| text.parse::<LinkAddress>().unwrap_err();
         for text in ["", "[192.0.2.7", "2001:db8::g", "[2001:db8::7]:x", "a:b:c", "::1:4747]"] {
             assert!(matches!(refused(text), LinkError::NoAddress(_)), "{text}");
         }
@@ -473,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_priority_has_bounds() {
+    fn priority_is_range_checked() {
         assert_eq!(Priority::default(), 1.try_into().unwrap());
         assert!(Priority::try_from(255).is_ok());
         for wrong in ["0", "256", "-1", "best", ""] {
@@ -483,32 +487,32 @@ mod tests {
     }
 
     #[test]
-    fn the_best_priority_goes_first_and_equal_ones_stay_as_given() {
+    fn links_are_stably_sorted_by_priority() {
         let given = vec![link("192.0.2.4", 2), link("192.0.2.9", 1), link("192.0.2.1", 2)];
         let places =
             |links: Vec<Link>| links.iter().map(|l| l.address.to_string()).collect::<Vec<_>>();
-        let ordered = in_order(given).unwrap();
+        let ordered = validate_and_sort(given).unwrap();
         assert_eq!(places(ordered.clone()), ["192.0.2.9", "192.0.2.4", "192.0.2.1"]);
-        assert_eq!(in_order(ordered.clone()), Ok(ordered));
+        assert_eq!(validate_and_sort(ordered.clone()), Ok(ordered));
     }
 
     #[test]
-    fn links_that_make_no_sense_together_are_refused() {
+    fn invalid_link_lists_are_rejected() {
         let twice = vec![link("192.0.2.4", 1), link("::ffff:192.0.2.4", 2)];
-        assert_eq!(in_order(twice), Err(LinkError::Twice("192.0.2.4".parse().unwrap())));
-        assert_eq!(in_order(vec![]), Err(LinkError::None));
+        assert_eq!(validate_and_sort(twice), Err(LinkError::Twice("192.0.2.4".parse().unwrap())));
+        assert_eq!(validate_and_sort(vec![]), Err(LinkError::None));
         let many = (1..=17).map(|n| link(&format!("192.0.2.{n}"), 1)).collect();
-        assert_eq!(in_order(many), Err(LinkError::TooMany(17)));
+        assert_eq!(validate_and_sort(many), Err(LinkError::TooMany(17)));
         let names = (1..=5).map(|n| link(&format!("pve-{n}.lan"), 1)).collect();
-        assert_eq!(in_order(names), Err(LinkError::TooManyNames(5)));
+        assert_eq!(validate_and_sort(names), Err(LinkError::TooManyNames(5)));
         for name in ["", "a\nb", &"a".repeat(64)] {
             let named = Link { name: Some(name.to_owned()), ..link("192.0.2.4", 1) };
-            assert!(matches!(in_order(vec![named]), Err(LinkError::Name(_))), "{name:?}");
+            assert!(matches!(validate_and_sort(vec![named]), Err(LinkError::Name(_))), "{name:?}");
         }
     }
 
     #[test]
-    fn a_link_reads_back_from_what_is_kept_of_it() {
+    fn link_round_trips_as_json() {
         let link = Link { name: Some("storage".into()), ..link("[2001:db8::7]:99", 3) };
         let text = serde_json::to_string(&link).unwrap();
         assert_eq!(serde_json::from_str::<Link>(&text).unwrap(), link);
@@ -517,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn the_few_best_addresses_leave_no_family_out() {
+    fn best_of_includes_both_address_families() {
         let read =
             |texts: &[&str]| texts.iter().map(|t| t.parse().unwrap()).collect::<Vec<Address>>();
         let all = read(&["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1", "[2001:db8::1]:1"]);
@@ -532,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_name_leads_to_must_be_one_host_everywhere() {
+    fn only_unicast_routable_addresses_are_dialable() {
         for (ip, leads) in [
             ("192.0.2.7", true),
             ("2001:db8::7", true),
@@ -545,12 +549,12 @@ mod tests {
             ("fe80::1", false),
             ("::ffff:169.254.1.1", false),
         ] {
-            assert_eq!(leads_to_a_host(ip.parse().unwrap()), leads, "{ip}");
+            assert_eq!(is_dialable(ip.parse().unwrap()), leads, "{ip}");
         }
     }
 
     #[test]
-    fn an_address_in_ipv6_clothes_is_the_address() {
+    fn canonical_unmaps_ipv4_and_drops_scope() {
         let mapped: SocketAddr = "[::ffff:10.0.0.1]:7".parse().unwrap();
         assert_eq!(canonical(mapped), "10.0.0.1:7".parse().unwrap());
         let scoped: SocketAddr = "[2001:db8::1%3]:7".parse().unwrap();
@@ -558,24 +562,24 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_that_comes_and_goes_is_told_of_ever_more_rarely() {
-        let mut steadiness = Steadiness::default();
-        let (mut now, mut told) = (Duration::ZERO, Vec::new());
+    fn flapping_interface_is_announced_with_backoff() {
+        let mut damper = FlapDamper::default();
+        let (mut now, mut announced) = (Duration::ZERO, Vec::new());
         // A change every second, for an hour.
         while now < Duration::from_secs(3600) {
-            if steadiness.wait(now).is_zero() {
-                steadiness.told(now);
-                told.push(now.as_secs());
+            if damper.wait(now).is_zero() {
+                damper.record_announcement(now);
+                announced.push(now.as_secs());
             }
             now += Duration::from_secs(1);
         }
-        assert_eq!(told[..4], [0, 2, 6, 14]);
-        assert!(told.len() < 22, "{}", told.len());
+        assert_eq!(announced[..4], [0, 2, 6, 14]);
+        assert!(announced.len() < 22, "{}", announced.len());
         // After a long stable period, the next change is announced immediately again, and the one
         // after it is held back only briefly.
-        now += CALM_AFTER;
-        assert_eq!(steadiness.wait(now), Duration::ZERO);
-        steadiness.told(now);
-        assert_eq!(steadiness.wait(now), HOLD_MIN);
+        now += HOLD_RESET_AFTER;
+        assert_eq!(damper.wait(now), Duration::ZERO);
+        damper.record_announcement(now);
+        assert_eq!(damper.wait(now), HOLD_MIN);
     }
 }

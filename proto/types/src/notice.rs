@@ -1,24 +1,24 @@
 //! Notices: conditions that need an operator, such as a full disk, a skewed clock or an isolated
 //! host.
 //!
-//! Each kind is either active or not. [`Board`] decides when to report it: once when it begins,
+//! Each kind is either active or not. [`ActiveNotices`] decides when to report it: once when it begins,
 //! with a count at growing intervals while it recurs, and once when it ends. The agent's `notices`
 //! module acts on these reports. Other nodes learn of active notices from this node's metadata.
 
-mod board;
+mod active;
 
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use board::{Board, Notice, Said, State};
+pub use active::{ActiveNotices, Notice, NoticeReport, NoticeText};
 
 /// Maximum number of notices that a node shares with others. The most severe are chosen.
-pub const TOLD_MAX: usize = 8;
+pub const SHARED_NOTICES_MAX: usize = 8;
 
 /// Maximum length of a shared message, in bytes.
-pub const TOLD_MESSAGE_MAX: usize = 320;
+pub const SHARED_MESSAGE_BYTES_MAX: usize = 320;
 
 /// The kinds of notices, most severe first. Their string forms are part of the wire format and of
 /// `--json` output.
@@ -99,7 +99,7 @@ impl NoticeKind {
     ];
 
     /// Returns the machine-readable name, used as the kind of events and of notices in `status`.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Copy => "copy",
             Self::Ended => "ended",
@@ -127,7 +127,7 @@ impl NoticeKind {
     }
 
     /// Returns the message for when the condition has ended.
-    pub const fn over(self) -> &'static str {
+    pub const fn resolved_message(self) -> &'static str {
         match self {
             Self::Copy => "no other host has this node's key any more",
             Self::Ended => "this node belongs to a cluster again",
@@ -141,7 +141,9 @@ impl NoticeKind {
             Self::Engines => "no engine of this node hangs or fails any more",
             Self::Clock => "this node's clock agrees with the others' again",
             Self::Contested => "no member objects to this node's membership any more",
-            Self::Contradiction => "no member that signed contradictory changes remains in the cluster",
+            Self::Contradiction => {
+                "no member that signed contradictory changes remains in the cluster"
+            }
             Self::Invitation => "no member exceeds the use limit of an invitation any more",
             Self::Name => "nothing is wrong with this node's name any more",
             Self::Joins => "nothing keeps this node from joining any more",
@@ -156,60 +158,60 @@ impl NoticeKind {
 
     /// Returns whether the notice is logged as an error rather than a warning, because data or the
     /// node itself is at risk.
-    pub const fn is_grave(self) -> bool {
+    pub const fn is_critical(self) -> bool {
         matches!(self, Self::Copy | Self::Journal | Self::Disk)
     }
 }
 
 impl fmt::Display for NoticeKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
 /// An active notice of a node, as shared with the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "MemberNotice")]
-pub struct Told {
+pub struct SharedNotice {
     /// The kind of notice. A newer version may report kinds that this one does not know.
     pub kind: String,
     /// The message, as written by that node.
     pub message: String,
 }
 
-impl Told {
+impl SharedNotice {
     /// Creates a notice, truncating the message to the shared length limit.
     pub fn new(kind: NoticeKind, message: &str) -> Self {
-        Self { kind: kind.word().to_owned(), message: cut(message).to_owned() }
+        Self { kind: kind.as_str().to_owned(), message: truncate(message).to_owned() }
     }
 
     /// Encodes notices for transmission, dropping the last ones until the result fits in `len_max`.
     /// Returns `None` if none is left.
-    pub fn write(told: &[Self], len_max: usize) -> Option<String> {
-        let mut told = &told[..told.len().min(TOLD_MAX)];
-        while !told.is_empty() {
-            let text = serde_json::to_string(told).expect("texts can be written");
+    pub fn encode_list(notices: &[Self], len_max: usize) -> Option<String> {
+        let mut notices = &notices[..notices.len().min(SHARED_NOTICES_MAX)];
+        while !notices.is_empty() {
+            let text = serde_json::to_string(notices).expect("texts can be written");
             if text.len() <= len_max {
                 return Some(text);
             }
-            told = &told[..told.len() - 1];
+            notices = &notices[..notices.len() - 1];
         }
         None
     }
 
-    /// Decodes the output of [`Told::write`] from an untrusted source. Invalid input yields no
+    /// Decodes the output of [`SharedNotice::encode_list`] from an untrusted source. Invalid input yields no
     /// notices, and control characters are removed.
-    pub fn read(text: &str) -> Vec<Self> {
-        let told: Vec<Self> = serde_json::from_str(text).unwrap_or_default();
-        let plain = |text: &str| cut(text).chars().filter(|c| !c.is_control()).collect();
-        let told = told.iter().take(TOLD_MAX);
-        told.map(|t| Self { kind: plain(&t.kind), message: plain(&t.message) }).collect()
+    pub fn decode_list(text: &str) -> Vec<Self> {
+        let notices: Vec<Self> = serde_json::from_str(text).unwrap_or_default();
+        let plain = |text: &str| truncate(text).chars().filter(|c| !c.is_control()).collect();
+        let notices = notices.iter().take(SHARED_NOTICES_MAX);
+        notices.map(|t| Self { kind: plain(&t.kind), message: plain(&t.message) }).collect()
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     let ends = text.char_indices().map(|(at, c)| at + c.len_utf8());
-    &text[..ends.take_while(|end| *end <= TOLD_MESSAGE_MAX).last().unwrap_or(0)]
+    &text[..ends.take_while(|end| *end <= SHARED_MESSAGE_BYTES_MAX).last().unwrap_or(0)]
 }
 
 #[cfg(test)]
@@ -221,35 +223,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_has_a_word_of_its_own_and_the_gravest_come_first() {
-        let words: BTreeSet<_> = NoticeKind::ALL.iter().map(|kind| kind.word()).collect();
+    fn kinds_have_unique_names_and_are_sorted() {
+        let words: BTreeSet<_> = NoticeKind::ALL.iter().map(|kind| kind.as_str()).collect();
         assert_eq!(words.len(), NoticeKind::ALL.len());
         assert!(NoticeKind::ALL.is_sorted());
     }
 
     #[test]
-    fn what_a_node_tells_reads_back_and_is_never_too_long() {
-        let told = |n: usize| Told::new(NoticeKind::Disk, &"\"".repeat(n));
-        assert_eq!(Told::read(&Told::write(&[told(3)], 100).unwrap()), [told(3)]);
-        let many = vec![told(1000); 20];
-        let text = Told::write(&many, 2000).unwrap();
+    fn shared_notices_round_trip_within_the_limit() {
+        let notices = |n: usize| SharedNotice::new(NoticeKind::Disk, &"\"".repeat(n));
+        assert_eq!(
+            SharedNotice::decode_list(&SharedNotice::encode_list(&[notices(3)], 100).unwrap()),
+            [notices(3)]
+        );
+        let many = vec![notices(1000); 20];
+        let text = SharedNotice::encode_list(&many, 2000).unwrap();
         assert!(text.len() <= 2000);
-        assert_eq!(Told::read(&text).len(), 2, "two of 640 bytes and their names fit");
-        assert_eq!((Told::write(&[], 100), Told::write(&many, 10)), (None, None));
+        assert_eq!(
+            SharedNotice::decode_list(&text).len(),
+            2,
+            "two of 640 bytes and their names fit"
+        );
+        assert_eq!(
+            (SharedNotice::encode_list(&[], 100), SharedNotice::encode_list(&many, 10)),
+            (None, None)
+        );
     }
 
     #[test]
-    fn a_message_is_cut_between_characters_and_moves_no_cursor() {
-        let long = "ü".repeat(TOLD_MESSAGE_MAX);
-        assert_eq!(Told::new(NoticeKind::Clock, &long).message.len(), TOLD_MESSAGE_MAX);
+    fn message_is_truncated_and_stripped_of_controls() {
+        let long = "ü".repeat(SHARED_MESSAGE_BYTES_MAX);
+        assert_eq!(
+            SharedNotice::new(NoticeKind::Clock, &long).message.len(),
+            SHARED_MESSAGE_BYTES_MAX
+        );
         let sly = r#"[{"kind":"disk","message":"a\u001b[2Jb\n"}]"#;
-        assert_eq!(Told::read(sly)[0].message, "a[2Jb");
+        assert_eq!(SharedNotice::decode_list(sly)[0].message, "a[2Jb");
     }
 
     proptest! {
         #[test]
-        fn arbitrary_text_does_no_harm(text in ".*") {
-            let _ = Told::read(&text);
+        fn decoding_arbitrary_text_does_not_panic(text in ".*") {
+            let _ = SharedNotice::decode_list(&text);
         }
     }
 }

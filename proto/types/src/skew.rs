@@ -11,7 +11,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::id::NodeId;
-use crate::time::{DRIFT_MAX, HowLong};
+use crate::time::{DRIFT_MAX, HumanDuration};
 
 /// Skew at which a warning is raised.
 pub const WARN_AT: Duration = Duration::from_secs(1);
@@ -30,13 +30,13 @@ pub const REFUSE_BELOW: Duration = Duration::from_secs(50);
 pub const MEASURED_FOR: Duration = Duration::from_secs(5 * 60);
 
 /// Longest time that a message is assumed to be queued on a busy host.
-const WAITS_MAX: Duration = Duration::from_secs(10);
+const QUEUE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Whether an offset measured from a one-way message could be caused by delay instead of the peer's
 /// clock. A delayed message makes its sender's clock appear behind; only a round trip bounds that
 /// error (RFC 5905, section 8).
-pub fn may_have_waited(ahead_ms: i64) -> bool {
-    ahead_ms < 0 && (WARN_BELOW..WAITS_MAX).contains(&off(ahead_ms))
+pub fn may_be_delay(ahead_ms: i64) -> bool {
+    ahead_ms < 0 && (WARN_BELOW..QUEUE_DELAY_MAX).contains(&abs_offset(ahead_ms))
 }
 
 /// How this node's clock compares with the clocks of its peers.
@@ -59,18 +59,22 @@ impl fmt::Display for ClockOff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Estimate { ahead_ms, peers } = self.estimate;
         let nodes = if peers == 1 { "node" } else { "nodes" };
-        write!(f, "this node's clock is {} the median of {peers} other {nodes}", Off(ahead_ms))
+        write!(
+            f,
+            "this node's clock is {} the median of {peers} other {nodes}",
+            ClockOffset(ahead_ms)
+        )
     }
 }
 
 /// Displays a clock offset in milliseconds, such as `1 min 2 s ahead of`, `1.5 s behind` or
 /// `56 years behind`.
-pub struct Off(pub i64);
+pub struct ClockOffset(pub i64);
 
-impl fmt::Display for Off {
+impl fmt::Display for ClockOffset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let way = if self.0 < 0 { "behind" } else { "ahead of" };
-        write!(f, "{} {way}", HowLong::ms(self.0.unsigned_abs()))
+        write!(f, "{} {way}", HumanDuration::ms(self.0.unsigned_abs()))
     }
 }
 
@@ -87,7 +91,7 @@ pub enum Level {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Measured {
+struct OffsetSample {
     /// How far the peer's clock is ahead of ours.
     ahead_ms: i64,
     /// When it was measured, on the clock of [`crate::time::Now::mono`].
@@ -97,7 +101,7 @@ struct Measured {
 /// Tracks the peers' clock offsets and the resulting [`Level`].
 #[derive(Debug, Clone, Default)]
 pub struct Skew {
-    peers: BTreeMap<NodeId, Measured>,
+    peers: BTreeMap<NodeId, OffsetSample>,
     /// Time of the most recent measurement.
     latest: Duration,
     level: Level,
@@ -105,14 +109,14 @@ pub struct Skew {
 
 impl Skew {
     /// Records that the clock of `peer` is `ahead_ms` ahead of this node's.
-    pub fn measured(&mut self, peer: NodeId, ahead_ms: i64, mono: Duration) {
-        self.peers.insert(peer, Measured { ahead_ms, at: mono });
+    pub fn record_offset(&mut self, peer: NodeId, ahead_ms: i64, mono: Duration) {
+        self.peers.insert(peer, OffsetSample { ahead_ms, at: mono });
         self.latest = mono;
     }
 
     /// Discards all measurements, because the local clock was stepped and they refer to the old
     /// time.
-    pub fn was_set(&mut self) {
+    pub fn on_clock_step(&mut self) {
         self.peers.clear();
     }
 
@@ -121,7 +125,7 @@ impl Skew {
     /// Without measurements the level is unchanged, because having no peer to compare with does not
     /// make the clock correct. After [`MEASURED_FOR`] without one it resets to good, so that an
     /// isolated node can write.
-    pub fn judge(&mut self, members: &BTreeSet<NodeId>, mono: Duration) -> Level {
+    pub fn update_level(&mut self, members: &BTreeSet<NodeId>, mono: Duration) -> Level {
         let is_old = |at: Duration| mono.saturating_sub(at) >= MEASURED_FOR;
         self.peers.retain(|id, m| members.contains(id) && !is_old(m.at));
         if self.peers.is_empty() {
@@ -130,7 +134,7 @@ impl Skew {
             }
             return self.level;
         }
-        let (warn, refuse) = (off(self.behind_ms(false)), off(self.behind_ms(true)));
+        let (warn, refuse) = (abs_offset(self.behind_ms(false)), abs_offset(self.behind_ms(true)));
         let refuse_at = if self.level == Level::Refusing { REFUSE_BELOW } else { REFUSE_AT };
         let warn_at = if self.level == Level::Good { WARN_AT } else { WARN_BELOW };
         self.level = if refuse >= refuse_at {
@@ -162,7 +166,7 @@ impl Skew {
     }
 }
 
-fn off(ahead_ms: i64) -> Duration {
+fn abs_offset(ahead_ms: i64) -> Duration {
     Duration::from_millis(ahead_ms.unsigned_abs())
 }
 
@@ -179,78 +183,83 @@ mod tests {
     /// Returns the level of a node whose peers have these offsets.
     fn level(ahead_ms: &[i64]) -> Level {
         let mut skew = Skew::default();
-        judged(&mut skew, ahead_ms)
+        measure_and_update(&mut skew, ahead_ms)
     }
 
-    fn judged(skew: &mut Skew, ahead_ms: &[i64]) -> Level {
+    fn measure_and_update(skew: &mut Skew, ahead_ms: &[i64]) -> Level {
         let members = (0..ahead_ms.len()).map(node).collect();
         for (n, ahead_ms) in ahead_ms.iter().enumerate() {
-            skew.measured(node(n), *ahead_ms, Duration::ZERO);
+            skew.record_offset(node(n), *ahead_ms, Duration::ZERO);
         }
-        skew.judge(&members, Duration::ZERO)
+        skew.update_level(&members, Duration::ZERO)
     }
 
     #[test]
-    fn of_three_the_one_that_is_wrong_refuses_and_the_two_that_are_right_are_not_even_warned() {
+    fn only_the_skewed_node_of_three_rejects_writes() {
         assert_eq!(level(&[-120_000, -120_010]), Level::Refusing);
         assert_eq!(level(&[3, 120_000]), Level::Good);
     }
 
     #[test]
-    fn of_two_nobody_knows_who_is_wrong_so_both_are_warned_and_neither_refuses() {
+    fn two_disagreeing_nodes_warn_but_keep_writing() {
         assert_eq!(level(&[120_000]), Level::Warned);
         assert_eq!(level(&[-120_000]), Level::Warned);
     }
 
     #[test]
-    fn a_delay_explains_only_a_clock_that_is_a_few_seconds_behind() {
-        let waited = [-60_000, -5_000, -100, 5_000].map(may_have_waited);
+    fn delay_explains_only_small_negative_offsets() {
+        let waited = [-60_000, -5_000, -100, 5_000].map(may_be_delay);
         assert_eq!(waited, [false, true, false, false]);
     }
 
     #[test]
-    fn a_half_against_a_half_is_no_majority() {
+    fn tie_is_not_a_majority() {
         assert_eq!(level(&[0, 120_000, 120_000]), Level::Warned);
         assert_eq!(level(&[0, 0, 120_000, 120_000, 120_000]), Level::Warned);
         assert_eq!(level(&[0, 120_000, 120_000, 120_000]), Level::Refusing);
     }
 
     #[test]
-    fn a_clock_on_the_edge_is_told_of_once() {
+    fn level_has_hysteresis() {
         let mut skew = Skew::default();
-        let levels = [990, 1000, 990, 800, 699, 900].map(|ms| judged(&mut skew, &[ms, ms]));
+        let levels =
+            [990, 1000, 990, 800, 699, 900].map(|ms| measure_and_update(&mut skew, &[ms, ms]));
         use Level::{Good, Warned};
         assert_eq!(levels, [Good, Warned, Warned, Warned, Good, Good]);
-        let levels = [60_000, 55_000, 49_000].map(|ms| judged(&mut skew, &[ms, ms]));
+        let levels = [60_000, 55_000, 49_000].map(|ms| measure_and_update(&mut skew, &[ms, ms]));
         assert_eq!(levels, [Level::Refusing, Level::Refusing, Warned]);
     }
 
     #[test]
-    fn what_is_old_or_of_a_stranger_does_not_count() {
+    fn expired_and_non_member_samples_are_ignored() {
         let mut skew = Skew::default();
-        skew.measured(node(1), 5_000, Duration::ZERO);
-        skew.measured(node(2), 5_000, Duration::ZERO);
-        assert_eq!(skew.judge(&[node(1)].into(), Duration::from_secs(1)), Level::Warned);
+        skew.record_offset(node(1), 5_000, Duration::ZERO);
+        skew.record_offset(node(2), 5_000, Duration::ZERO);
+        assert_eq!(skew.update_level(&[node(1)].into(), Duration::from_secs(1)), Level::Warned);
         assert_eq!(skew.estimate(), Some(Estimate { ahead_ms: -5_000, peers: 1 }));
-        assert_eq!(skew.judge(&[node(1)].into(), MEASURED_FOR), Level::Good);
+        assert_eq!(skew.update_level(&[node(1)].into(), MEASURED_FOR), Level::Good);
         assert_eq!(skew.estimate(), None);
     }
 
     /// After a clock step the skew is unknown. A node that rejected writes keeps doing so until new
     /// measurements show that the clock is correct.
     #[test]
-    fn a_clock_that_was_set_is_judged_anew_and_not_before() {
+    fn level_persists_after_clock_step_until_remeasured() {
         let mut skew = Skew::default();
-        assert_eq!(judged(&mut skew, &[-90_000, -90_000]), Level::Refusing);
-        skew.was_set();
+        assert_eq!(measure_and_update(&mut skew, &[-90_000, -90_000]), Level::Refusing);
+        skew.on_clock_step();
         let members = [node(0), node(1)].into();
-        assert_eq!(skew.judge(&members, Duration::ZERO), Level::Refusing);
-        assert_eq!(skew.clone().judge(&members, MEASURED_FOR), Level::Good, "alone for long");
-        assert_eq!(judged(&mut skew, &[10, -10]), Level::Good);
+        assert_eq!(skew.update_level(&members, Duration::ZERO), Level::Refusing);
+        assert_eq!(
+            skew.clone().update_level(&members, MEASURED_FOR),
+            Level::Good,
+            "alone for long"
+        );
+        assert_eq!(measure_and_update(&mut skew, &[10, -10]), Level::Good);
     }
 
     #[test]
-    fn the_figure_is_told_in_words() {
+    fn skew_displays_as_a_sentence() {
         let off = |ahead_ms, peers| ClockOff { estimate: Estimate { ahead_ms, peers } }.to_string();
         assert_eq!(
             off(120_040, 2),
@@ -270,7 +279,7 @@ mod tests {
         /// While a majority of clocks are correct, a node with a correct clock never rejects writes
         /// and a node with a wrong clock always does.
         #[test]
-        fn the_right_write_and_the_wrong_refuse_as_long_as_most_are_right(
+        fn only_skewed_minority_rejects_writes(
             right in 2usize..8,
             wrong in prop::collection::vec(prop_oneof![-1i64 << 50..-61_000, 61_000i64..1 << 50], 1..7),
         ) {
@@ -286,9 +295,9 @@ mod tests {
         }
 
         #[test]
-        fn any_figures_do_no_harm(ahead_ms in prop::collection::vec(any::<i64>(), 0..9)) {
+        fn arbitrary_offsets_do_not_panic(ahead_ms in prop::collection::vec(any::<i64>(), 0..9)) {
             let mut skew = Skew::default();
-            judged(&mut skew, &ahead_ms);
+            measure_and_update(&mut skew, &ahead_ms);
             prop_assert_eq!(skew.estimate().map_or(0, |e| e.peers), ahead_ms.len());
         }
     }

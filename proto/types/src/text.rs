@@ -6,7 +6,7 @@
 //! errors report the right line.
 
 /// The byte order mark, which some editors put before a text.
-const MARK: char = '\u{feff}';
+const BOM: char = '\u{feff}';
 
 /// The character that begins a comment line.
 const COMMENT: char = '#';
@@ -21,7 +21,7 @@ pub struct NotText;
 ///
 /// # Errors
 /// [`NotText`] if the encoding is invalid.
-pub fn decoded(bytes: Vec<u8>) -> Result<String, NotText> {
+pub fn decode_text(bytes: Vec<u8>) -> Result<String, NotText> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks();
         let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
@@ -32,8 +32,8 @@ pub fn decoded(bytes: Vec<u8>) -> Result<String, NotText> {
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
         _ => {
             let mut text = String::from_utf8(bytes).map_err(|_| NotText)?;
-            if text.starts_with(MARK) {
-                text.drain(..MARK.len_utf8());
+            if text.starts_with(BOM) {
+                text.drain(..BOM.len_utf8());
             }
             Ok(text)
         }
@@ -41,32 +41,32 @@ pub fn decoded(bytes: Vec<u8>) -> Result<String, NotText> {
 }
 
 /// Strips a leading byte order mark, if any.
-pub fn without_mark(text: &str) -> &str {
-    text.strip_prefix(MARK).unwrap_or(text)
+pub fn strip_bom(text: &str) -> &str {
+    text.strip_prefix(BOM).unwrap_or(text)
 }
 
 /// Whether a line is blank or a comment.
-pub fn says_nothing(line: &str) -> bool {
+pub fn is_blank_or_comment(line: &str) -> bool {
     let line = line.trim_start_matches(is_blank);
     line.is_empty() || line.starts_with(COMMENT)
 }
 
 /// Replaces comment lines with empty lines, preserving line numbers.
 pub fn without_comments(text: &str) -> String {
-    let line = |line: &str| if says_nothing(line) { String::new() } else { line.to_owned() };
-    without_mark(text).lines().map(line).collect::<Vec<_>>().join("\n")
+    let line = |line: &str| if is_blank_or_comment(line) { String::new() } else { line.to_owned() };
+    strip_bom(text).lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// Joins a token that was wrapped across lines, dropping comments, whitespace and invisible
 /// characters.
-pub fn one_word(text: &str) -> String {
-    let lines = text.lines().filter(|line| !says_nothing(line));
+pub fn join_wrapped_token(text: &str) -> String {
+    let lines = text.lines().filter(|line| !is_blank_or_comment(line));
     lines.flat_map(str::chars).filter(|c| !is_blank(*c)).collect()
 }
 
 /// Whether a character is blank or invisible. Chat windows and web pages insert invisible ones.
 fn is_blank(c: char) -> bool {
-    let unseen = ['\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}', MARK];
+    let unseen = ['\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}', BOM];
     c.is_whitespace() || unseen.contains(&c)
 }
 
@@ -108,41 +108,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_line_ends_and_comments_are_no_part_of_a_word() {
+    fn token_ignores_bom_line_endings_and_comments() {
         let text = "\u{feff}# for pve-7\r\nabc-\u{200b}de\r\n  # the rest\r\n f\u{a0}g\u{ad}\r\n";
-        assert_eq!(one_word(text), "abc-defg");
-        assert_eq!(one_word(" \r\n\u{feff}\n# nothing\n"), "");
+        assert_eq!(join_wrapped_token(text), "abc-defg");
+        assert_eq!(join_wrapped_token(" \r\n\u{feff}\n# nothing\n"), "");
     }
 
     #[test]
-    fn lines_keep_their_numbers() {
+    fn stripping_comments_preserves_line_numbers() {
         assert_eq!(without_comments("\u{feff}a\r\n # b\r\n#c\n\nd#e"), "a\n\n\n\nd#e");
     }
 
     #[test]
-    fn a_file_of_another_system_is_text() {
+    fn utf16_and_bom_files_are_decoded() {
         let wide = |text: &str, unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            format!("{MARK}{text}").encode_utf16().flat_map(unit).collect()
+            format!("{BOM}{text}").encode_utf16().flat_map(unit).collect()
         };
-        assert_eq!(decoded(wide("é\r\n", u16::to_le_bytes)).unwrap(), "é\r\n");
-        assert_eq!(decoded(wide("é\r\n", u16::to_be_bytes)).unwrap(), "é\r\n");
-        assert_eq!(decoded("\u{feff}é".into()).unwrap(), "é");
+        assert_eq!(decode_text(wide("é\r\n", u16::to_le_bytes)).unwrap(), "é\r\n");
+        assert_eq!(decode_text(wide("é\r\n", u16::to_be_bytes)).unwrap(), "é\r\n");
+        assert_eq!(decode_text("\u{feff}é".into()).unwrap(), "é");
         for no_text in [&b"\xff"[..], b"\xff\xfea", b"\xff\xfe\x00\xd8", b"\x80"] {
-            assert_eq!(decoded(no_text.to_vec()), Err(NotText));
+            assert_eq!(decode_text(no_text.to_vec()), Err(NotText));
         }
     }
 
     proptest! {
         #[test]
-        fn a_plain_word_is_itself_however_it_is_broken(word in "[A-Za-z0-9_-]{1,60}", every in 1..20usize) {
+        fn wrapped_token_is_rejoined(word in "[A-Za-z0-9_-]{1,60}", every in 1..20usize) {
             let parts: Vec<&str> =
                 word.as_bytes().chunks(every).map(|part| std::str::from_utf8(part).unwrap()).collect();
-            prop_assert_eq!(one_word(&parts.join("\r\n ")), word);
+            prop_assert_eq!(join_wrapped_token(&parts.join("\r\n ")), word);
         }
 
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            let _ = decoded(bytes).map(|text| (one_word(&text), without_comments(&text)));
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+            let _ = decode_text(bytes).map(|text| (join_wrapped_token(&text), without_comments(&text)));
         }
     }
 }

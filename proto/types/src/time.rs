@@ -5,14 +5,14 @@
 //! remote timestamp may advance it: a host whose clock is an hour off must not move the others by
 //! an hour.
 
-mod how_long;
+mod human_duration;
 
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use how_long::HowLong;
+pub use human_duration::HumanDuration;
 
 /// Maximum distance ahead of the local wall clock to which a remote timestamp may advance the HLC.
 pub const DRIFT_MAX: Duration = Duration::from_secs(60);
@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stamps_grow_under_any_clock(walls in prop::collection::vec(0u64..1 << 50, 1..200)) {
+        fn timestamps_increase_under_any_wall_clock(walls in prop::collection::vec(0u64..1 << 50, 1..200)) {
             let mut clock = HybridClock::default();
             let mut before = Hlc::ZERO;
             for wall in walls {
@@ -113,7 +113,7 @@ mod tests {
         }
 
         #[test]
-        fn a_stamp_is_later_than_what_was_observed(wall in 0u64..1 << 47, ahead_ms in 0u64..60_000) {
+        fn tick_is_later_than_observed_timestamp(wall in 0u64..1 << 47, ahead_ms in 0u64..60_000) {
             let mut clock = HybridClock::default();
             let seen = Hlc::at(wall + ahead_ms).next();
             prop_assert!(clock.observe(seen, at(wall)));
@@ -121,7 +121,7 @@ mod tests {
         }
 
         #[test]
-        fn a_clock_far_ahead_drags_nobody(wall in 0u64..1 << 47, ahead_ms in 60_001u64..1 << 40) {
+        fn far_future_timestamp_is_ignored(wall in 0u64..1 << 47, ahead_ms in 60_001u64..1 << 40) {
             let mut clock = HybridClock::default();
             prop_assert!(!clock.observe(Hlc::at(wall + ahead_ms), at(wall)));
             prop_assert_eq!(clock.tick(at(wall)).wall_ms(), wall);

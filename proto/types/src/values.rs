@@ -15,11 +15,11 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Number, Value};
 
 /// Maximum number of input characters quoted in an error.
-const SHOWN_CHARS: usize = 60;
+const QUOTED_CHARS_MAX: usize = 60;
 
 /// A number that cannot be stored without being altered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Altered {
+pub struct LossyNumber {
     /// The JSON path of the number, such as `set.size` or `[2].fields.x`. Empty if it is the whole
     /// input.
     pub place: String,
@@ -29,18 +29,18 @@ pub struct Altered {
     pub becomes: Option<String>,
 }
 
-impl Altered {
+impl LossyNumber {
     /// Returns a hint on how to fix the input.
     pub fn hint(&self) -> String {
-        format!("write it in quotes to keep it as it is: \"{}\"", cut(&self.written))
+        format!("write it in quotes to keep it as it is: \"{}\"", truncate(&self.written))
     }
 }
 
-impl fmt::Display for Altered {
+impl fmt::Display for LossyNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the number {}", cut(&self.written))?;
+        write!(f, "the number {}", truncate(&self.written))?;
         if !self.place.is_empty() {
-            write!(f, " at {}", cut(&self.place))?;
+            write!(f, " at {}", truncate(&self.place))?;
         }
         match &self.becomes {
             Some(becomes) => write!(f, " would become {becomes}"),
@@ -49,25 +49,27 @@ impl fmt::Display for Altered {
     }
 }
 
-impl std::error::Error for Altered {}
+impl std::error::Error for LossyNumber {}
 
 /// An error from parsing a command-line value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TypedError {
+pub enum CliValueError {
     /// The text begins like JSON but is not valid JSON.
-    #[error("it looks like JSON but is not valid: {0}; to pass it as a string, put it in double quotes")]
+    #[error(
+        "it looks like JSON but is not valid: {0}; to pass it as a string, put it in double quotes"
+    )]
     NotJson(String),
     /// A JSON object has a duplicate key.
     #[error("{0}: one of the two values would be lost")]
     Twice(String),
     /// A number in its JSON would be altered.
     #[error("{0}; {hint}", hint = .0.hint())]
-    Altered(Altered),
+    Altered(LossyNumber),
 }
 
 /// An error from parsing JSON in a request or file.
 #[derive(Debug, thiserror::Error)]
-pub enum SentError {
+pub enum JsonInputError {
     /// The input is not valid JSON, or does not match the expected type.
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
@@ -76,86 +78,86 @@ pub enum SentError {
     Twice(String),
     /// A number would be altered.
     #[error(transparent)]
-    Altered(#[from] Altered),
+    Altered(#[from] LossyNumber),
 }
 
 /// Parses JSON from a request or file, rejecting duplicate keys and lossy numbers.
 ///
 /// # Errors
-/// [`SentError`].
-pub fn sent<T: DeserializeOwned>(json: &str) -> Result<T, SentError> {
+/// [`JsonInputError`].
+pub fn parse_json_strict<T: DeserializeOwned>(json: &str) -> Result<T, JsonInputError> {
     let read = serde_json::from_str(json);
     // serde_json refuses a number that is too large. `IgnoredAny` accepts it, so that such a number
     // is named in the error.
     let whole = read.is_ok() || serde_json::from_str::<IgnoredAny>(json).is_ok();
-    match altered(json).filter(|_| whole) {
+    match find_lossy_number(json).filter(|_| whole) {
         Some(altered) => Err(altered.into()),
         None => {
             let read = read?;
-            let unique = serde_json::from_str::<Unique>(json).map(|_| read);
-            unique.map_err(|error| SentError::Twice(error.to_string()))
+            let unique = serde_json::from_str::<UniqueKeys>(json).map(|_| read);
+            unique.map_err(|error| JsonInputError::Twice(error.to_string()))
         }
     }
 }
 
 /// Deserializes any JSON but fails on a duplicate key, which would silently lose a value.
-struct Unique;
+struct UniqueKeys;
 
-impl<'de> Deserialize<'de> for Unique {
+impl<'de> Deserialize<'de> for UniqueKeys {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(UniqueVisitor)
+        deserializer.deserialize_any(UniqueKeysVisitor)
     }
 }
 
-struct UniqueVisitor;
+struct UniqueKeysVisitor;
 
-impl<'de> Visitor<'de> for UniqueVisitor {
-    type Value = Unique;
+impl<'de> Visitor<'de> for UniqueKeysVisitor {
+    type Value = UniqueKeys;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JSON")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Unique, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<UniqueKeys, A::Error> {
         let mut names = BTreeSet::new();
         while let Some(name) = map.next_key::<String>()? {
-            map.next_value::<Unique>()?;
+            map.next_value::<UniqueKeys>()?;
             if names.contains(&name) {
-                let words = format!("the key {:?} appears twice in one object", cut(&name));
+                let words = format!("the key {:?} appears twice in one object", truncate(&name));
                 return Err(A::Error::custom(words));
             }
             names.insert(name);
         }
-        Ok(Unique)
+        Ok(UniqueKeys)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Unique, A::Error> {
-        while list.next_element::<Unique>()?.is_some() {}
-        Ok(Unique)
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<UniqueKeys, A::Error> {
+        while list.next_element::<UniqueKeys>()?.is_some() {}
+        Ok(UniqueKeys)
     }
 
-    fn visit_bool<E>(self, _: bool) -> Result<Unique, E> {
-        Ok(Unique)
+    fn visit_bool<E>(self, _: bool) -> Result<UniqueKeys, E> {
+        Ok(UniqueKeys)
     }
 
-    fn visit_i64<E>(self, _: i64) -> Result<Unique, E> {
-        Ok(Unique)
+    fn visit_i64<E>(self, _: i64) -> Result<UniqueKeys, E> {
+        Ok(UniqueKeys)
     }
 
-    fn visit_u64<E>(self, _: u64) -> Result<Unique, E> {
-        Ok(Unique)
+    fn visit_u64<E>(self, _: u64) -> Result<UniqueKeys, E> {
+        Ok(UniqueKeys)
     }
 
-    fn visit_f64<E>(self, _: f64) -> Result<Unique, E> {
-        Ok(Unique)
+    fn visit_f64<E>(self, _: f64) -> Result<UniqueKeys, E> {
+        Ok(UniqueKeys)
     }
 
-    fn visit_str<E>(self, _: &str) -> Result<Unique, E> {
-        Ok(Unique)
+    fn visit_str<E>(self, _: &str) -> Result<UniqueKeys, E> {
+        Ok(UniqueKeys)
     }
 
-    fn visit_unit<E>(self) -> Result<Unique, E> {
-        Ok(Unique)
+    fn visit_unit<E>(self) -> Result<UniqueKeys, E> {
+        Ok(UniqueKeys)
     }
 }
 
@@ -163,37 +165,37 @@ impl<'de> Visitor<'de> for UniqueVisitor {
 /// string.
 ///
 /// # Errors
-/// [`TypedError`] if it is malformed JSON, or contains a duplicate key or a number that would be
+/// [`CliValueError`] if it is malformed JSON, or contains a duplicate key or a number that would be
 /// altered.
-pub fn typed(text: &str) -> Result<Value, TypedError> {
+pub fn parse_cli_value(text: &str) -> Result<Value, CliValueError> {
     let as_text = || Value::String(text.to_owned());
-    let not_json = |error: &serde_json::Error| TypedError::NotJson(error.to_string());
+    let not_json = |error: &serde_json::Error| CliValueError::NotJson(error.to_string());
     let value = serde_json::from_str::<Value>(text);
     // Input with an out-of-range number still counts as JSON: `IgnoredAny` accepts it.
     match (serde_json::from_str::<IgnoredAny>(text), &value) {
         (Ok(_), _) => {}
-        (Err(_), Err(error)) if opens_as_json(text) => return Err(not_json(error)),
+        (Err(_), Err(error)) if looks_like_json(text) => return Err(not_json(error)),
         (Err(_), _) => return Ok(as_text()),
     }
     match text.trim_start().chars().next() {
         Some('"') => value.map_err(|error| not_json(&error)),
-        Some('{' | '[') => match first(text, prints_back) {
-            Some(altered) => Err(TypedError::Altered(altered)),
+        Some('{' | '[') => match find_altered_number(text, round_trips) {
+            Some(altered) => Err(CliValueError::Altered(altered)),
             None => {
                 let value = value.map_err(|error| not_json(&error))?;
-                let unique = serde_json::from_str::<Unique>(text).map(|_| value);
-                unique.map_err(|error| TypedError::Twice(error.to_string()))
+                let unique = serde_json::from_str::<UniqueKeys>(text).map(|_| value);
+                unique.map_err(|error| CliValueError::Twice(error.to_string()))
             }
         },
         _ => {
-            let prints_back = |value: &Value| prints_back(text, &value.to_string());
+            let prints_back = |value: &Value| round_trips(text, &value.to_string());
             Ok(value.ok().filter(prints_back).unwrap_or_else(as_text))
         }
     }
 }
 
 /// Whether `text` starts in a way that only JSON does. `[::1]:80`, `{{name}}` and `[a-z]` do not.
-fn opens_as_json(text: &str) -> bool {
+fn looks_like_json(text: &str) -> bool {
     let text = text.trim_start();
     let second = text.get(1..).and_then(|rest| rest.trim_start().chars().next());
     matches!((text.chars().next(), second), (Some('{'), Some('"')) | (Some('['), Some('"' | '{')))
@@ -201,16 +203,18 @@ fn opens_as_json(text: &str) -> bool {
 
 /// Finds the first number in `json` whose decimal value would be altered. Invalid JSON is scanned
 /// as far as possible.
-pub fn altered(json: &str) -> Option<Altered> {
-    first(json, |written, printed| decimal(written) == decimal(printed))
+pub fn find_lossy_number(json: &str) -> Option<LossyNumber> {
+    find_altered_number(json, |written, printed| {
+        canonical_decimal(written) == canonical_decimal(printed)
+    })
 }
 
-fn prints_back(written: &str, printed: &str) -> bool {
+fn round_trips(written: &str, printed: &str) -> bool {
     written == printed
 }
 
 /// One level of nesting around the current position of a scan.
-enum Step {
+enum JsonPathSegment {
     /// Inside an object: the current key, and whether the next string is a key.
     Member { name: String, name_next: bool },
     /// Inside an array, at this index.
@@ -218,40 +222,40 @@ enum Step {
 }
 
 /// Finds the first number for which `kept(written, printed)` is false.
-fn first(json: &str, kept: fn(&str, &str) -> bool) -> Option<Altered> {
+fn find_altered_number(json: &str, kept: fn(&str, &str) -> bool) -> Option<LossyNumber> {
     let bytes = json.as_bytes();
-    let mut steps: Vec<Step> = Vec::new();
+    let mut steps: Vec<JsonPathSegment> = Vec::new();
     let mut at = 0;
     while let Some(byte) = bytes.get(at) {
         let start = at;
         at += 1;
         match byte {
             b'"' => {
-                at = end_of_text(json, at);
-                if let Some(Step::Member { name, name_next: true }) = steps.last_mut() {
+                at = end_of_string(json, at);
+                if let Some(JsonPathSegment::Member { name, name_next: true }) = steps.last_mut() {
                     let text = json.get(start..at).unwrap_or_default();
                     *name = serde_json::from_str(text).unwrap_or_else(|_| text.to_owned());
                 }
             }
-            b'{' => steps.push(Step::Member { name: String::new(), name_next: true }),
-            b'[' => steps.push(Step::Element(0)),
+            b'{' => steps.push(JsonPathSegment::Member { name: String::new(), name_next: true }),
+            b'[' => steps.push(JsonPathSegment::Element(0)),
             b'}' | b']' => drop(steps.pop()),
             b':' => {
-                if let Some(Step::Member { name_next, .. }) = steps.last_mut() {
+                if let Some(JsonPathSegment::Member { name_next, .. }) = steps.last_mut() {
                     *name_next = false;
                 }
             }
             b',' => match steps.last_mut() {
-                Some(Step::Member { name_next, .. }) => *name_next = true,
-                Some(Step::Element(index)) => *index += 1,
+                Some(JsonPathSegment::Member { name_next, .. }) => *name_next = true,
+                Some(JsonPathSegment::Element(index)) => *index += 1,
                 None => {}
             },
             b'-' | b'0'..=b'9' => {
                 let more = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
                 at += bytes[at..].iter().take_while(more).count();
-                if let Some(becomes) = judged(&json[start..at], kept) {
+                if let Some(becomes) = altered_form(&json[start..at], kept) {
                     let written = json[start..at].to_owned();
-                    return Some(Altered { place: place(&steps), written, becomes });
+                    return Some(LossyNumber { place: format_path(&steps), written, becomes });
                 }
             }
             _ => {}
@@ -261,7 +265,7 @@ fn first(json: &str, kept: fn(&str, &str) -> bool) -> Option<Altered> {
 }
 
 /// Returns the offset just past the closing quote of the string whose content starts at `from`.
-fn end_of_text(json: &str, from: usize) -> usize {
+fn end_of_string(json: &str, from: usize) -> usize {
     let backslashes =
         |end: usize| json[from..end].bytes().rev().take_while(|byte| *byte == b'\\').count();
     let mut marks = json[from..].match_indices('"').map(|(at, _)| from + at);
@@ -270,7 +274,7 @@ fn end_of_text(json: &str, from: usize) -> usize {
 
 /// Returns `Some` with the printed form if the number would be altered, or `Some(None)` if it is
 /// out of range. An invalid number gives `None`; the JSON parser rejects it.
-fn judged(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<String>> {
+fn altered_form(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<String>> {
     match serde_json::from_str::<Number>(written) {
         Ok(number) => {
             let printed = number.to_string();
@@ -282,13 +286,13 @@ fn judged(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<String>>
 }
 
 /// Formats a JSON path, such as `set.size` or `[2].fields.x`.
-fn place(steps: &[Step]) -> String {
+fn format_path(steps: &[JsonPathSegment]) -> String {
     let mut place = String::new();
     for step in steps {
         match step {
-            Step::Member { name, .. } if place.is_empty() => place.push_str(name),
-            Step::Member { name, .. } => place.push_str(&format!(".{name}")),
-            Step::Element(index) => place.push_str(&format!("[{index}]")),
+            JsonPathSegment::Member { name, .. } if place.is_empty() => place.push_str(name),
+            JsonPathSegment::Member { name, .. } => place.push_str(&format!(".{name}")),
+            JsonPathSegment::Element(index) => place.push_str(&format!("[{index}]")),
         }
     }
     place
@@ -296,7 +300,7 @@ fn place(steps: &[Step]) -> String {
 
 /// Returns the canonical form of a JSON number: its sign, its digits without leading or trailing
 /// zeros, and the power of ten of the last digit.
-fn decimal(number: &str) -> (bool, String, i64) {
+fn canonical_decimal(number: &str) -> (bool, String, i64) {
     let (negative, rest) = match number.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, number),
@@ -318,8 +322,8 @@ fn decimal(number: &str) -> (bool, String, i64) {
     (negative, kept.to_owned(), power)
 }
 
-fn cut(text: &str) -> String {
-    match text.char_indices().nth(SHOWN_CHARS) {
+fn truncate(text: &str) -> String {
+    match text.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
     }
@@ -334,21 +338,24 @@ mod tests {
 
     /// A plain parse would silently keep only the last value of a duplicate key.
     #[test]
-    fn a_name_that_stands_twice_is_refused_wherever_it_is() {
+    fn duplicate_keys_are_rejected_at_any_depth() {
         for twice in [r#"{"a":1,"a":2}"#, r#"[{"b":{"a":1,"c":[],"\u0061":1}}]"#] {
-            let error = sent::<Value>(twice).unwrap_err().to_string();
+            let error = parse_json_strict::<Value>(twice).unwrap_err().to_string();
             assert!(error.contains("the key \"a\" appears twice"), "{error}");
-            assert!(matches!(typed(twice), Err(TypedError::Twice(_))), "{twice}");
+            assert!(matches!(parse_cli_value(twice), Err(CliValueError::Twice(_))), "{twice}");
         }
         for once in [r#"{"a":{"a":1},"b":{"a":2.5,"c":null,"d":[true,-1,"a","a"]}}"#, "[]"] {
-            assert!(sent::<Value>(once).is_ok() && typed(once).is_ok(), "{once}");
+            assert!(
+                parse_json_strict::<Value>(once).is_ok() && parse_cli_value(once).is_ok(),
+                "{once}"
+            );
         }
     }
 
     #[test]
-    fn a_typed_number_is_one_where_it_prints_back_as_it_was_typed() {
+    fn cli_value_is_a_number_only_if_it_round_trips() {
         for number in ["0", "-1", "1.5", "1.0", "18446744073709551615", "-9223372036854775808"] {
-            assert!(typed(number).unwrap().is_number(), "{number}");
+            assert!(parse_cli_value(number).unwrap().is_number(), "{number}");
         }
         for text in [
             "1.10",
@@ -377,26 +384,26 @@ mod tests {
             "1,5",
             "- 1",
         ] {
-            assert_eq!(typed(text).unwrap(), json!(text));
+            assert_eq!(parse_cli_value(text).unwrap(), json!(text));
         }
     }
 
     #[test]
-    fn other_json_is_taken_and_text_stays_text() {
-        assert_eq!(typed("true").unwrap(), json!(true));
-        assert_eq!(typed("null").unwrap(), json!(null));
-        assert_eq!(typed("\"1.10\"").unwrap(), json!("1.10"));
-        assert_eq!(typed("[1, \"x\"]").unwrap(), json!([1, "x"]));
-        assert_eq!(typed("{\"a\": {}}").unwrap(), json!({"a": {}}));
+    fn cli_value_parses_json_and_keeps_other_strings() {
+        assert_eq!(parse_cli_value("true").unwrap(), json!(true));
+        assert_eq!(parse_cli_value("null").unwrap(), json!(null));
+        assert_eq!(parse_cli_value("\"1.10\"").unwrap(), json!("1.10"));
+        assert_eq!(parse_cli_value("[1, \"x\"]").unwrap(), json!([1, "x"]));
+        assert_eq!(parse_cli_value("{\"a\": {}}").unwrap(), json!({"a": {}}));
         for text in [
             "", "True", " true", "a b", "[::1]:80", "{{name}}", "[a-z]", "{", "[", "\"open", "[1,2",
         ] {
-            assert_eq!(typed(text).unwrap(), json!(text));
+            assert_eq!(parse_cli_value(text).unwrap(), json!(text));
         }
     }
 
     #[test]
-    fn what_opens_as_json_and_is_none_is_an_error_about_the_place() {
+    fn malformed_cli_json_reports_its_position() {
         for (text, words) in [
             ("{\"a\":1,}", "trailing comma at line 1 column 8"),
             ("[\"a\" \"b\"]", "expected `,` or `]` at line 1 column 6"),
@@ -404,29 +411,32 @@ mod tests {
             ("{ \"a\": }", "expected value at line 1 column 8"),
             ("[ { \"a\" }]", "expected `:` at line 1 column 9"),
         ] {
-            let error = typed(text).unwrap_err().to_string();
+            let error = parse_cli_value(text).unwrap_err().to_string();
             assert!(error.contains(words) && error.contains("double quotes"), "{text}: {error}");
         }
     }
 
     #[test]
-    fn a_number_within_typed_json_is_refused_by_name_where_it_would_be_altered() {
+    fn lossy_number_in_cli_json_is_rejected_with_path() {
         for (text, words) in [
             ("{\"vers\":[4,1.10]}", "the number 1.10 at vers[1] would become 1.1;"),
             ("[7e10]", "the number 7e10 at [0] would become 70000000000.0;"),
             ("[-0]", "the number -0 at [0] would become -0.0;"),
             ("{\"a\":{\"b\":1e400}}", "the number 1e400 at a.b is larger than any"),
         ] {
-            let error = typed(text).unwrap_err().to_string();
+            let error = parse_cli_value(text).unwrap_err().to_string();
             assert!(error.contains(words) && error.contains("in quotes"), "{text}: {error}");
         }
-        assert!(typed("{\"a\":\"1.10 7e10\",\"1.10\":[\"\\\"1.10\"]}").is_ok(), "these are texts");
+        assert!(
+            parse_cli_value("{\"a\":\"1.10 7e10\",\"1.10\":[\"\\\"1.10\"]}").is_ok(),
+            "these are texts"
+        );
     }
 
     #[test]
-    fn a_sent_number_may_print_otherwise_where_its_value_stays() {
+    fn json_number_may_be_reformatted_if_value_is_kept() {
         let same = r#"{"a":[1.10,7e10,-0,0.0e999,1E+2,100e-2,12345678901234567,9007199254740993]}"#;
-        assert_eq!(altered(same), None);
+        assert_eq!(find_lossy_number(same), None);
         for (json, place, becomes) in [
             (r#"{"set":{"size":123456789012345678901234567890}}"#, "set.size", true),
             (r#"[{"fields":{"x":0.10000000000000000001}}]"#, "[0].fields.x", true),
@@ -435,23 +445,29 @@ mod tests {
             ("18446744073709551616", "", true),
             (r#"{"é\"":3.14159265358979323846}"#, "é\"", true),
         ] {
-            let found = altered(json).unwrap_or_else(|| panic!("{json}"));
+            let found = find_lossy_number(json).unwrap_or_else(|| panic!("{json}"));
             assert_eq!((found.place.as_str(), found.becomes.is_some()), (place, becomes), "{json}");
         }
     }
 
     #[test]
-    fn what_is_sent_is_read_or_refused_by_name() {
-        assert_eq!(sent::<Value>("{\"a\":1.10}").unwrap(), json!({"a": 1.1}));
-        assert!(matches!(sent::<Value>("{\"a\":1e400}"), Err(SentError::Altered(_))));
-        assert!(matches!(sent::<Value>("{\"a\":1e400"), Err(SentError::Malformed(_))));
-        assert!(matches!(sent::<Vec<u8>>("{}"), Err(SentError::Malformed(_))));
+    fn strict_parse_distinguishes_lossy_from_malformed() {
+        assert_eq!(parse_json_strict::<Value>("{\"a\":1.10}").unwrap(), json!({"a": 1.1}));
+        assert!(matches!(
+            parse_json_strict::<Value>("{\"a\":1e400}"),
+            Err(JsonInputError::Altered(_))
+        ));
+        assert!(matches!(
+            parse_json_strict::<Value>("{\"a\":1e400"),
+            Err(JsonInputError::Malformed(_))
+        ));
+        assert!(matches!(parse_json_strict::<Vec<u8>>("{}"), Err(JsonInputError::Malformed(_))));
     }
 
     #[test]
-    fn an_error_shows_a_bounded_part_of_what_was_written() {
+    fn error_truncates_long_input() {
         let long = "9".repeat(100_000);
-        let error = altered(&long).unwrap();
+        let error = find_lossy_number(&long).unwrap();
         assert!(error.to_string().len() + error.hint().len() < 400, "{error}");
     }
 
@@ -470,7 +486,7 @@ mod tests {
     }
 
     /// Expands a number to plain decimal notation by shifting the point one place at a time.
-    fn written_out(number: &str) -> String {
+    fn expand_decimal(number: &str) -> String {
         let (sign, rest) = number.strip_prefix('-').map_or(("", number), |rest| ("-", rest));
         let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
         let exponent: i32 = exponent.trim_start_matches('+').parse().unwrap();
@@ -489,44 +505,44 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_typed_alone_prints_as_it_was_typed(text in number()) {
-            let value = typed(&text).unwrap();
+        fn scalar_cli_value_round_trips(text in number()) {
+            let value = parse_cli_value(&text).unwrap();
             let printed = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             prop_assert_eq!(printed, text);
         }
 
         #[test]
-        fn what_is_taken_has_the_decimal_value_that_was_sent(text in number()) {
-            if let (Ok(Value::Number(number)), None) = (serde_json::from_str(&text), altered(&text)) {
-                prop_assert_eq!(written_out(&number.to_string()), written_out(&text));
+        fn accepted_number_keeps_its_decimal_value(text in number()) {
+            if let (Ok(Value::Number(number)), None) = (serde_json::from_str(&text), find_lossy_number(&text)) {
+                prop_assert_eq!(expand_decimal(&number.to_string()), expand_decimal(&text));
             }
         }
 
         #[test]
-        fn what_is_refused_has_not(text in number()) {
-            if let Some(Altered { becomes: Some(becomes), .. }) = altered(&text) {
-                prop_assert_ne!(written_out(&becomes), written_out(&text));
+        fn rejected_number_would_change_value(text in number()) {
+            if let Some(LossyNumber { becomes: Some(becomes), .. }) = find_lossy_number(&text) {
+                prop_assert_ne!(expand_decimal(&becomes), expand_decimal(&text));
             }
         }
 
         #[test]
-        fn every_number_that_can_be_kept_goes_through_json_unaltered(bits in any::<u64>()) {
+        fn every_64_bit_number_round_trips(bits in any::<u64>()) {
             let number = f64::from_bits(bits);
             prop_assume!(number.is_finite());
             let text = json!(number).to_string();
-            prop_assert_eq!(altered(&text), None);
-            prop_assert_eq!(typed(&text).unwrap(), json!(number));
+            prop_assert_eq!(find_lossy_number(&text), None);
+            prop_assert_eq!(parse_cli_value(&text).unwrap(), json!(number));
             let read: Value = serde_json::from_str(&text).unwrap();
             prop_assert_eq!(read.as_f64().unwrap().to_bits(), bits);
             for whole in [json!(bits), json!(bits.cast_signed())] {
-                prop_assert_eq!(typed(&whole.to_string()).unwrap(), whole);
+                prop_assert_eq!(parse_cli_value(&whole.to_string()).unwrap(), whole);
             }
         }
 
         #[test]
-        fn arbitrary_text_does_no_harm(text in "\\PC*", json in "[\\[\\]{}:,\"\\\\0-9e.é -]{0,40}") {
+        fn arbitrary_text_does_not_panic(text in "\\PC*", json in "[\\[\\]{}:,\"\\\\0-9e.é -]{0,40}") {
             for text in [text, json] {
-                let _ = (typed(&text), altered(&text));
+                let _ = (parse_cli_value(&text), find_lossy_number(&text));
             }
         }
     }

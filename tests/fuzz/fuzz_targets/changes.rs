@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{now, piece, pieces, replica, sow, write};
-use peerage_proto::replica::{Deeds, Edit, Replica, SignedChange};
+use peerage_proto::replica::{AuditScope, Edit, Replica, SignedChange};
 use peerage_proto::roster::Roster;
 use serde_json::json;
 
@@ -27,7 +27,7 @@ fn merged<'c>(changes: impl Iterator<Item = &'c SignedChange>) -> Replica {
     replica
 }
 
-fn shown(replica: &Replica) -> String {
+fn visible_state(replica: &Replica) -> String {
     let documents = replica.documents("").map(|(path, document)| {
         let fields: Vec<_> = document.fields().map(|(field, value, _)| (field, value)).collect();
         format!("{path} {fields:?} {}", document.tag())
@@ -69,7 +69,7 @@ thread_local! {
 fn read(body: &[u8]) -> Option<SignedChange> {
     let length = u32::try_from(body.len()).ok()?.to_be_bytes();
     let bytes: Arc<[u8]> = START.with(|start| [start, &length[..], body].concat()).into();
-    SignedChange::trust(bytes).ok()
+    SignedChange::decode_trusted(bytes).ok()
 }
 
 fuzz_target!(
@@ -79,13 +79,13 @@ fuzz_target!(
         // Drop the order-dependent cases: an omitted value is accepted only once another change has
         // superseded it, and of two changes with the same dot the first wins.
         let mut dots = BTreeSet::new();
-        changes.retain(|change| change.left_out().next().is_none() && dots.insert(change.dot));
+        changes.retain(|change| change.omitted_fields().next().is_none() && dots.insert(change.dot));
         let (one, other) = (merged(changes.iter()), merged(changes.iter().rev()));
-        assert_eq!(shown(&one), shown(&other), "{changes:?}");
+        assert_eq!(visible_state(&one), visible_state(&other), "{changes:?}");
         let _ = Roster::of(&one);
         for change in &changes {
-            let deeds = Deeds::of(&one, change.dot.writer.node, 0, now(2).wall_ms);
-            let _ = deeds.edits(&one, None, 0);
+            let audit = AuditScope::of(&one, change.dot.writer.node, 0, now(2).wall_ms);
+            let _ = audit.edits(&one, None, 0);
         }
     }
 );

@@ -7,12 +7,14 @@
 
 use libfuzzer_sys::fuzz_target;
 use peerage_proto::access::CallHead;
-use peerage_proto::admission::exchange::{JoinerFrame, MemberFrame, UsesAnswer, UsesQuestion};
+use peerage_proto::admission::exchange::{
+    InviteUsageRequest, InviteUsageResponse, JoinerFrame, MemberFrame,
+};
 use peerage_proto::certs::challenge::{Question, Reply};
 use peerage_proto::guests;
 use peerage_proto::notify::Dispatch;
 use peerage_proto::replica::sync::{PushFrame, SyncFrame, verified};
-use peerage_proto::wire::{Answer, ClockReading, Detour, Hello, TwinWord};
+use peerage_proto::wire::{Answer, ClockReading, Detour, DuplicateIdentityProof, Hello};
 
 macro_rules! reads_back {
     ($frame:ty, $bytes:expr) => {
@@ -31,8 +33,8 @@ fuzz_target!(|data: &[u8]| {
         2 => reads_back!(ClockReading, bytes),
         3 => reads_back!(JoinerFrame, bytes),
         4 => reads_back!(MemberFrame, bytes),
-        5 => reads_back!(UsesQuestion, bytes),
-        6 => reads_back!(UsesAnswer, bytes),
+        5 => reads_back!(InviteUsageRequest, bytes),
+        6 => reads_back!(InviteUsageResponse, bytes),
         7 => reads_back!(SyncFrame, bytes),
         8 => {
             if let Ok(PushFrame::Changes { changes, .. }) = PushFrame::decode(bytes) {
@@ -56,7 +58,7 @@ fuzz_target!(|data: &[u8]| {
         _ => {
             let _ = CallHead::decode(bytes);
             let _ = Detour::decode(bytes);
-            let _ = TwinWord::decode(bytes);
+            let _ = DuplicateIdentityProof::decode(bytes);
         }
     }
 });

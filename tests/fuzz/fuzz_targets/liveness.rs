@@ -29,8 +29,8 @@ fn core(n: u8) -> (Liveness, Outputs) {
 fn sample() -> Vec<u8> {
     let (mut core, outputs) = core(1);
     let later = (1..20).flat_map(|at| core.expired(now(at * 500)).send);
-    let said = outputs.send.into_iter().chain(later);
-    said.flat_map(|(_, datagram)| {
+    let sent = outputs.send.into_iter().chain(later);
+    sent.flat_map(|(_, datagram)| {
         let mut piece = vec![1];
         piece.extend_from_slice(&datagram);
         let length = u16::try_from(piece.len()).expect("a datagram is short").to_be_bytes();

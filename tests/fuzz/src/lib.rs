@@ -40,7 +40,7 @@ pub fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Writes the seed corpus to the directory in `PEERAGE_SEEDS`. The samples are regenerated on every
 /// run, so they always match the current format.
-pub fn sow(samples: impl IntoIterator<Item = Vec<u8>>) {
+pub fn write_seed_corpus(samples: impl IntoIterator<Item = Vec<u8>>) {
     let Some(folder) = std::env::var_os("PEERAGE_SEEDS") else { return };
     for (number, sample) in samples.into_iter().enumerate() {
         let file = std::path::Path::new(&folder).join(format!("sample-{number}"));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::daemon::{Daemon, folder_with};
+use super::daemon::{Daemon, temp_dir_with};
 use super::http::Message;
 use crate::netlab::Namespace;
 
@@ -24,7 +24,7 @@ pub struct MockDns {
 impl MockDns {
     /// Starts the server. A name without A records resolves to `default`.
     pub(super) fn start(host: &Arc<Namespace>, default: IpAddr) -> Self {
-        let (mut command, folder) = (Daemon::command("pebble-challtestsrv"), folder_with(&[]));
+        let (mut command, folder) = (Daemon::command("pebble-challtestsrv"), temp_dir_with(&[]));
         command.args(["-dns01=:53", "-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
         command.arg(format!("-defaultIPv4={default}"));
         let daemon = Daemon::start(command, host, folder.path(), MANAGEMENT_PORT);
@@ -32,7 +32,7 @@ impl MockDns {
     }
 
     /// Adds A and AAAA records to a name.
-    pub fn point(&self, name: &str, addresses: &[IpAddr]) {
+    pub fn add_addresses(&self, name: &str, addresses: &[IpAddr]) {
         for address in addresses {
             let path = if address.is_ipv4() { "/add-a" } else { "/add-aaaa" };
             self.post(path, &json!({"host": name, "addresses": [address]}));
@@ -40,15 +40,15 @@ impl MockDns {
     }
 
     /// Adds a CAA record that allows this CA to issue for a name.
-    pub fn reserve(&self, name: &str, ca: &str) {
+    pub fn add_caa(&self, name: &str, ca: &str) {
         self.post("/add-caa", &json!({"host": name, "policies": [{"tag": "issue", "value": ca}]}));
     }
 
     fn post(&self, path: &str, body: &Value) {
         let request = Message::request("POST", path, &body.to_string());
         let stream =
-            self.host.within(|| TcpStream::connect((Ipv4Addr::LOCALHOST, MANAGEMENT_PORT)));
-        let reply = stream.and_then(|mut stream| request.ask(&mut stream)).expect("it answers");
+            self.host.run_inside(|| TcpStream::connect((Ipv4Addr::LOCALHOST, MANAGEMENT_PORT)));
+        let reply = stream.and_then(|mut stream| request.send(&mut stream)).expect("it answers");
         assert_eq!(reply.status(), 200, "{reply:?}");
     }
 }

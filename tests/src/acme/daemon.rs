@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use rustix::process::Signal;
 
-use crate::agent::exit_of;
+use crate::agent::wait_with_timeout;
 use crate::netlab::Namespace;
-use crate::patience::{LATER, SOON};
+use crate::wait::{LATER, SOON};
 use crate::{eventually, process};
 
 /// A running server. It is stopped on drop, or when the thread that started it exits.
@@ -40,7 +40,7 @@ impl Daemon {
         host.enter(&mut command);
         let daemon = Self(command.spawn().expect("the server starts"));
         eventually(&format!("{command:?} listens"), LATER, || {
-            let stream = host.within(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port)));
+            let stream = host.run_inside(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port)));
             stream.map_err(|_| fs::read_to_string(&path))
         });
         daemon
@@ -50,7 +50,7 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         process::signal(self.0.id(), Signal::TERM);
-        if exit_of(&mut self.0, SOON).is_none() {
+        if wait_with_timeout(&mut self.0, SOON).is_none() {
             let _ = self.0.kill();
             let _ = self.0.wait();
         }
@@ -58,7 +58,7 @@ impl Drop for Daemon {
 }
 
 /// Creates a temporary directory with these files.
-pub(super) fn folder_with(files: &[(&str, &str)]) -> tempfile::TempDir {
+pub(super) fn temp_dir_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
     let folder = folder.expect("a temporary folder can be made");
     for (name, text) in files {

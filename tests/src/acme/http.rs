@@ -20,11 +20,12 @@ pub struct Message {
 impl Message {
     /// Creates a request to `localhost`.
     pub fn request(method: &str, path: &str, body: &str) -> Self {
-        Self::new(format!("{method} {path} HTTP/1.1"), body).with("host", "localhost")
+        Self::new(format!("{method} {path} HTTP/1.1"), body).with_header("host", "localhost")
     }
 
     pub(super) fn reply(status: u16, content_type: &str, body: &str) -> Self {
-        Self::new(format!("HTTP/1.1 {status} Reply"), body).with("content-type", content_type)
+        Self::new(format!("HTTP/1.1 {status} Reply"), body)
+            .with_header("content-type", content_type)
     }
 
     fn new(first_line: String, body: &str) -> Self {
@@ -33,7 +34,7 @@ impl Message {
 
     /// Adds a header. `name` must be lowercase.
     #[must_use]
-    pub fn with(mut self, name: &str, value: &str) -> Self {
+    pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
@@ -61,7 +62,7 @@ impl Message {
     }
 
     /// Sends this request and reads the response.
-    pub fn ask(&self, stream: &mut (impl Read + Write)) -> io::Result<Self> {
+    pub fn send(&self, stream: &mut (impl Read + Write)) -> io::Result<Self> {
         self.write(stream)?;
         Self::read(stream, !self.is_head())
     }
@@ -78,21 +79,21 @@ impl Message {
     /// Reads one message. The other end must not have sent the next one yet.
     pub(super) fn read(stream: &mut impl Read, has_body: bool) -> io::Result<Self> {
         let stream = &mut BufReader::new(stream);
-        let mut message = Self::new(line(stream)?, "");
+        let mut message = Self::new(read_line(stream)?, "");
         let (mut length, mut is_chunked, mut body) = (0, false, Vec::new());
-        while let Some((name, value)) = line(stream)?.split_once(':') {
+        while let Some((name, value)) = read_line(stream)?.split_once(':') {
             match name.to_lowercase().as_str() {
-                "content-length" if has_body => length = size(value, 10)?,
+                "content-length" if has_body => length = parse_size(value, 10)?,
                 "transfer-encoding" => is_chunked = has_body,
                 "content-length" => {}
-                name => message = message.with(name, value.trim()),
+                name => message = message.with_header(name, value.trim()),
             }
         }
-        body.extend(bytes(stream, length)?);
+        body.extend(read_bytes(stream, length)?);
         while is_chunked {
-            let length = size(&line(stream)?, 16)?;
-            body.extend(bytes(stream, length)?);
-            line(stream)?;
+            let length = parse_size(&read_line(stream)?, 16)?;
+            body.extend(read_bytes(stream, length)?);
+            read_line(stream)?;
             is_chunked = length > 0;
         }
         message.body = String::from_utf8(body).map_err(io::Error::other)?;
@@ -100,16 +101,16 @@ impl Message {
     }
 }
 
-fn size(text: &str, radix: u32) -> io::Result<usize> {
+fn parse_size(text: &str, radix: u32) -> io::Result<usize> {
     let size = usize::from_str_radix(text.trim(), radix).ok();
     size.filter(|size| *size <= BODY_BYTES_MAX).ok_or(io::ErrorKind::InvalidData.into())
 }
 
-fn bytes(stream: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
+fn read_bytes(stream: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).map(|()| bytes)
 }
 
-fn line(stream: &mut impl BufRead) -> io::Result<String> {
+fn read_line(stream: &mut impl BufRead) -> io::Result<String> {
     stream.lines().next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()))
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 
-use super::daemon::{Daemon, folder_with};
-use crate::Ran;
+use super::daemon::{Daemon, temp_dir_with};
+use crate::ProcessOutput;
 use crate::netlab::Namespace;
-use crate::patience::{SOON, until};
+use crate::wait::{SOON, until};
 
 const SECONDARY_PORT: u16 = 54;
 
@@ -41,7 +41,7 @@ impl Knot {
     fn start(host: &Arc<Namespace>, address: SocketAddr, role: &str) -> Self {
         let (ip, port, name, key) = (address.ip(), address.port(), Self::KEY_NAME, Self::KEY);
         let zone = format!("$TTL 1\n@ SOA ns admin 1 3600 3600 86400 1\n@ NS ns\nns A {ip}\n");
-        let folder = folder_with(&[("example.test.zone", &zone)]);
+        let folder = temp_dir_with(&[("example.test.zone", &zone)]);
         let path = folder.path().display();
         let config = format!(
             "server:
@@ -116,6 +116,6 @@ zone:
     fn run(&self, program: &str, args: &[&str]) -> String {
         let mut command = Command::new(program);
         self.host.enter(command.args(args).current_dir(self.folder.path()));
-        Ran::run(&mut command, "").exits(0).stdout
+        ProcessOutput::run(&mut command, "").assert_exit(0).stdout
     }
 }

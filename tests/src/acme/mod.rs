@@ -1,6 +1,6 @@
 //! A fleet with a real CA, real name servers and real web servers, in network namespaces.
 //!
-//! A [`Site`] has one host per node, and one more for pebble and DNS. Nodes reach pebble through
+//! A [`AcmeSite`] has one host per node, and one more for pebble and DNS. Nodes reach pebble through
 //! the [`Front`], which adds what pebble 2.4 lacks and injects faults. All services use their
 //! standard ports, since each site has its own network.
 
@@ -12,20 +12,20 @@ mod knot;
 mod nginx;
 mod pebble;
 mod site;
-mod standing;
+mod status;
 mod tls;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use challtestsrv::MockDns;
-pub use front::{Call, Front, Logged, Manners, Mishap, Trap};
+pub use front::{AcmeFault, AcmeResource, CaFeatures, FaultGuard, Front, LoggedRequest};
 pub use http::Message;
 pub use knot::Knot;
 pub use nginx::Nginx;
-pub use pebble::{Pebble, Policy};
-pub use site::{Setup, Site};
-pub use standing::{serial, watch};
-pub use tls::{Issued, Visit};
+pub use pebble::{Pebble, PebbleConfig};
+pub use site::{AcmeSite, SiteOptions};
+pub use status::{poll_slowly, serial};
+pub use tls::{IssuedCert, VerifiedClient};
 
 /// Returns the current time in milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 
-use super::daemon::{Daemon, folder_with};
+use super::daemon::{Daemon, temp_dir_with};
 use crate::netlab::Namespace;
 
 const CONFIG: &str = "daemon off;
@@ -34,7 +34,7 @@ pub struct Nginx {
 impl Nginx {
     /// Starts nginx with `server` as the body of its server block, which must listen on `port`.
     pub fn start(host: &Arc<Namespace>, port: u16, server: &str) -> Self {
-        let folder = folder_with(&[("nginx.conf", CONFIG), ("server.conf", server)]);
+        let folder = temp_dir_with(&[("nginx.conf", CONFIG), ("server.conf", server)]);
         let mut command = Daemon::command("nginx");
         command.args(["-c", "nginx.conf", "-p"]).arg(folder.path());
         Self { _daemon: Daemon::start(command, host, folder.path(), port), folder }

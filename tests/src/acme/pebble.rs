@@ -8,18 +8,18 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::daemon::{Daemon, folder_with};
+use super::daemon::{Daemon, temp_dir_with};
 use super::http::Message;
-use super::tls::Visit;
+use super::tls::VerifiedClient;
 use crate::eventually;
 use crate::netlab::Namespace;
-use crate::patience::SOON;
+use crate::wait::SOON;
 
 const MANAGEMENT_PORT: u16 = 15000;
 
 /// Pebble's settings.
 #[derive(Debug, Clone, Copy)]
-pub struct Policy {
+pub struct PebbleConfig {
     /// Lifetime of issued certificates.
     pub validity_seconds: u64,
     /// Percentage of valid nonces that pebble rejects.
@@ -28,7 +28,7 @@ pub struct Policy {
     pub needs_eab: bool,
 }
 
-impl Default for Policy {
+impl Default for PebbleConfig {
     fn default() -> Self {
         Self { validity_seconds: 3600, rejected_nonces_percent: 0, needs_eab: false }
     }
@@ -39,7 +39,7 @@ impl Default for Policy {
 pub struct Pebble {
     daemon: Option<Daemon>,
     folder: TempDir,
-    policy: Policy,
+    policy: PebbleConfig,
     pub(super) host: Arc<Namespace>,
     /// The self-signed TLS certificate of the ACME server, in PEM.
     pub certificate: String,
@@ -54,7 +54,7 @@ impl Pebble {
     /// The MAC key for external account binding.
     pub const EAB_KEY: &str = "YS1rZXktb2YtdGhlLXRlc3RzLXRoYXQtYmluZHMtYWNjb3VudHMh";
 
-    pub(super) fn start(host: &Arc<Namespace>, address: IpAddr, policy: Policy) -> Self {
+    pub(super) fn start(host: &Arc<Namespace>, address: IpAddr, policy: PebbleConfig) -> Self {
         let made =
             rcgen::generate_simple_self_signed(["localhost".to_owned(), address.to_string()]);
         let made = made.expect("these are names");
@@ -72,7 +72,7 @@ impl Pebble {
         }});
         let config = config.to_string();
         let folder =
-            folder_with(&[("cert.pem", &certificate), ("key.pem", &key), ("config", &config)]);
+            temp_dir_with(&[("cert.pem", &certificate), ("key.pem", &key), ("config", &config)]);
         let mut pebble =
             Self { daemon: None, folder, policy, host: host.clone(), certificate, key };
         pebble.restart();
@@ -96,23 +96,24 @@ impl Pebble {
 
     /// Returns the root of the issued certificates, in PEM.
     pub fn root(&self) -> String {
-        self.management("/roots/0").body
+        self.management_get("/roots/0").body
     }
 
     /// Returns pebble's record of a certificate: `Status`, and `Reason` if it is revoked.
     pub fn status_of(&self, serial: &str) -> Value {
-        self.management(&format!("/cert-status-by-serial/{serial}")).json()
+        self.management_get(&format!("/cert-status-by-serial/{serial}")).json()
     }
 
     /// Counts the log lines that contain all of `words`.
-    pub fn logged(&self, words: &[&str]) -> usize {
+    pub fn count_log_lines(&self, words: &[&str]) -> usize {
         let log = fs::read_to_string(self.folder.path().join("log")).expect("it has a log");
         log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
     }
 
-    fn management(&self, path: &str) -> Message {
+    fn management_get(&self, path: &str) -> Message {
         eventually("pebble answers", SOON, || {
-            Visit::to(&self.host, MANAGEMENT_PORT, "localhost", &self.certificate)?.get(path)
+            VerifiedClient::connect(&self.host, MANAGEMENT_PORT, "localhost", &self.certificate)?
+                .get(path)
         })
     }
 }

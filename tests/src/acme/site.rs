@@ -9,22 +9,22 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::challtestsrv::MockDns;
-use super::daemon::folder_with;
-use super::front::{Front, Manners};
+use super::daemon::temp_dir_with;
+use super::front::{CaFeatures, Front};
 use super::knot::Knot;
-use super::pebble::{Pebble, Policy};
-use super::tls::Issued;
-use crate::hands::{Hands, Host};
+use super::pebble::{Pebble, PebbleConfig};
+use super::tls::IssuedCert;
+use crate::helper::{HelperHost, HelperProcess};
 use crate::skip::require_programs;
-use crate::{Fleet, Lab, Layout, Ran};
+use crate::{Fleet, Lab, Layout, ProcessOutput};
 
-/// Options for a [`Site`].
+/// Options for a [`AcmeSite`].
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Setup {
+pub struct SiteOptions {
     /// Pebble's settings.
-    pub policy: Policy,
+    pub policy: PebbleConfig,
     /// Extra behaviour that the CA proxy adds to pebble.
-    pub manners: Manners,
+    pub proxy_options: CaFeatures,
     /// Whether Knot serves DNS and challenges are solved through RFC 2136. Otherwise they use
     /// HTTP-01 on port 80, and a name without records resolves to the first node.
     pub has_knot: bool,
@@ -32,10 +32,10 @@ pub struct Setup {
 
 /// A cluster configured with the ACME account `ca` and the challenge plugin `usual`.
 #[derive(Debug)]
-pub struct Site {
+pub struct AcmeSite {
     /// The nodes. Node `i` runs on host `i`.
     pub fleet: Fleet,
-    hands: Vec<Hands>,
+    helpers: Vec<HelperProcess>,
     /// The proxy through which the nodes reach the CA.
     pub front: Front,
     /// The CA.
@@ -48,32 +48,36 @@ pub struct Site {
     mount_point: TempDir,
 }
 
-impl Site {
+impl AcmeSite {
     /// Creates a site with default options. Prints a notice and returns `None` if this machine
     /// cannot run one.
     pub fn of(nodes: usize) -> Option<Self> {
-        Self::with(nodes, Setup::default())
+        Self::with_options(nodes, SiteOptions::default())
     }
 
-    /// Like [`Site::of`], with options. No account is registered if the CA requires external
+    /// Like [`AcmeSite::of`], with options. No account is registered if the CA requires external
     /// account binding.
-    pub fn with(nodes: usize, setup: Setup) -> Option<Self> {
+    pub fn with_options(nodes: usize, setup: SiteOptions) -> Option<Self> {
         let for_dns: &[_] =
             if setup.has_knot { &["knotd", "kdig"] } else { &["pebble-challtestsrv"] };
         require_programs(&["pebble", "setpriv"]);
         require_programs(for_dns);
-        let (lab, mount_point) = (Lab::built(Layout::of(nodes + 1))?, folder_with(&[]));
+        let (lab, mount_point) = (Lab::build_or_skip(Layout::of(nodes + 1))?, temp_dir_with(&[]));
         let (host, address) = (lab.host(nodes), lab.addresses(nodes)[0]);
         let pebble = Pebble::start(host, address, setup.policy);
-        let fleet = Fleet::found_of((0..nodes).map(|node| lab.agent(node)).collect());
-        let hands = fleet.iter().enumerate().map(|(node, agent)| {
+        let fleet = Fleet::create_from((0..nodes).map(|node| lab.agent(node)).collect());
+        let helpers = fleet.iter().enumerate().map(|(node, agent)| {
             let (folder, seen_as) = (agent.file("files"), mount_point.path().to_owned());
             fs::create_dir_all(folder.join("www")).expect("a folder of the test can be written");
-            Hands::on(Some(Host { network: lab.host(node).clone(), folder, seen_as }), agent, "")
+            HelperProcess::start_on(
+                Some(HelperHost { network: lab.host(node).clone(), folder, mount_point: seen_as }),
+                agent,
+                "",
+            )
         });
         let site = Self {
-            hands: hands.collect(),
-            front: Front::before(&pebble, setup.manners),
+            helpers: helpers.collect(),
+            front: Front::start(&pebble, setup.proxy_options),
             dns: (!setup.has_knot).then(|| MockDns::start(host, lab.addresses(0)[0])),
             knot: setup.has_knot.then(|| Knot::primary(host, address)),
             fleet,
@@ -82,11 +86,11 @@ impl Site {
             mount_point,
         };
         site.allow("");
-        site.plugin("usual", json!({}));
+        site.add_plugin("usual", json!({}));
         if !setup.policy.needs_eab {
-            site.register("ca", &["--agree-tos"], "").exits(0);
+            site.register("ca", &["--agree-tos"], "").assert_exit(0);
         }
-        site.fleet.converged();
+        site.fleet.wait_converged();
         Some(site)
     }
 
@@ -128,11 +132,11 @@ impl Site {
             "[http-01]\n[webroot]\nfolders = ['{folder}/www']\n\
              [[folder]]\npath = '{folder}'\nsecrets = true\n{more}"
         );
-        self.hands.iter().for_each(|hands| hands.list(&list));
+        self.helpers.iter().for_each(|helper| helper.set_allowlist(&list));
     }
 
     /// Returns a path in the per-node directory, as it is written in the settings.
-    pub fn folder(&self, path: &str) -> PathBuf {
+    pub fn mounted_path(&self, path: &str) -> PathBuf {
         self.mount_point.path().join(path)
     }
 
@@ -143,16 +147,16 @@ impl Site {
 
     /// Reads the certificate that a node has deployed to this [directory](Site::folder).
     #[track_caller]
-    pub fn deployed(&self, node: usize, folder: &str) -> Issued {
+    pub fn deployed_cert(&self, node: usize, folder: &str) -> IssuedCert {
         let chain = fs::read_to_string(self.file(node, folder).join("current/fullchain.pem"));
-        Issued::leaf_of(&chain.expect("the files are deployed"))
+        IssuedCert::leaf_of(&chain.expect("the files are deployed"))
     }
 
     /// Runs `acme account add` on the first node, against the CA proxy.
-    pub fn register(&self, name: &str, args: &[&str], stdin: &str) -> Ran {
+    pub fn register(&self, name: &str, args: &[&str], stdin: &str) -> ProcessOutput {
         let mut command = self.fleet[0].cli_command(&["acme", "account", "add", name]);
         command.args(["--directory", &self.directory(), "--ca-file"]);
-        Ran::run(command.arg(self.pebble.certificate_file()).args(args), stdin)
+        ProcessOutput::run(command.arg(self.pebble.certificate_file()).args(args), stdin)
     }
 
     /// Registers an account directly with pebble, bypassing the proxy, and returns its directory
@@ -160,14 +164,17 @@ impl Site {
     #[track_caller]
     pub fn register_directly(&self, name: &str) -> String {
         let directory = format!("https://{}:{}/dir", self.ca_address(), Pebble::PORT);
-        let wish = json!({"directory": directory, "ca": self.pebble.certificate, "agree": true});
-        self.fleet[0].client().post(&format!("acme/accounts/{name}"), &wish).expect("it registers");
+        let request = json!({"directory": directory, "ca": self.pebble.certificate, "agree": true});
+        self.fleet[0]
+            .client()
+            .post(&format!("acme/accounts/{name}"), &request)
+            .expect("it registers");
         directory
     }
 
     /// Adds a challenge plugin. `type` defaults to the site's challenge type.
     #[track_caller]
-    pub fn plugin(&self, name: &str, fields: Value) {
+    pub fn add_plugin(&self, name: &str, fields: Value) {
         let (server, dns) = (self.ca_address(), [format!("{}:53", self.ca_address())]);
         let method = match (fields.get("type"), &self.knot) {
             (None, Some(_)) => {
@@ -176,19 +183,19 @@ impl Site {
             _ => json!({"type": "standalone"}),
         };
         let common = json!({"resolvers": dns, "nameservers": dns, "self-check-timeout": 2});
-        let body = json!({"fields": merged([common, method, fields])});
+        let body = json!({"fields": merge_objects([common, method, fields])});
         self.fleet[0].client().post(&format!("acme/plugins/{name}"), &body).expect("it sets");
     }
 
     /// Adds a certificate through the first node. By default it is shared by all nodes and covers
     /// `NAME.example.test`.
     #[track_caller]
-    pub fn add(&self, name: &str, fields: Value) {
+    pub fn add_cert(&self, name: &str, fields: Value) {
         let usual = json!({
             "names": [format!("{name}.example.test")], "shape": "shared",
             "account": "ca", "plugin": "usual", "takeover": 1, "retry": 1,
         });
-        self.fleet[0].set_cert(name, merged([usual, fields]));
+        self.fleet[0].set_cert(name, merge_objects([usual, fields]));
     }
 
     /// Returns a certbot command that obtains a certificate on the first node and keeps all its
@@ -207,6 +214,6 @@ impl Site {
 }
 
 /// Merges JSON objects. Later fields override earlier ones.
-fn merged<const N: usize>(objects: [Value; N]) -> Value {
+fn merge_objects<const N: usize>(objects: [Value; N]) -> Value {
     Value::Object(objects.iter().filter_map(Value::as_object).flat_map(Clone::clone).collect())
 }

@@ -10,26 +10,26 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::http::Message;
+use crate::https::HttpsStream;
 use crate::netlab::Namespace;
-use crate::pages::Secure;
-use crate::patience::LATER;
+use crate::wait::LATER;
 
 /// A TLS connection to a server whose chain has been verified.
 #[derive(Debug)]
-pub struct Visit(Secure);
+pub struct VerifiedClient(HttpsStream);
 
-impl Visit {
+impl VerifiedClient {
     /// Connects to `port` on `host` and verifies the server for `name` against the PEM `roots`.
     ///
     /// # Errors
     /// If the connection or the verification fails.
-    pub fn to(host: &Namespace, port: u16, name: &str, roots: &str) -> io::Result<Self> {
+    pub fn connect(host: &Namespace, port: u16, name: &str, roots: &str) -> io::Result<Self> {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(CertificateDer::pem_slice_iter(roots.as_bytes()).flatten());
         let config = ClientConfig::builder().with_root_certificates(store).with_no_client_auth();
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let mut tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
-        let mut stream = host.within(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port)))?;
+        let mut stream = host.run_inside(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port)))?;
         stream.set_read_timeout(Some(LATER))?;
         stream.set_nodelay(true)?;
         tls.complete_io(&mut stream)?;
@@ -38,23 +38,24 @@ impl Visit {
 
     /// Returns the serial number of the server's certificate.
     pub fn serial(&self) -> String {
-        Issued::of(&self.0.conn.peer_certificates().expect("the handshake is over")[0]).serial
+        IssuedCert::from_der(&self.0.conn.peer_certificates().expect("the handshake is over")[0])
+            .serial
     }
 
     /// Sends a request and reads the response.
-    pub fn ask(&mut self, request: &Message) -> io::Result<Message> {
-        request.ask(&mut self.0)
+    pub fn send(&mut self, request: &Message) -> io::Result<Message> {
+        request.send(&mut self.0)
     }
 
     /// Sends a GET request.
     pub fn get(&mut self, path: &str) -> io::Result<Message> {
-        self.ask(&Message::request("GET", path, ""))
+        self.send(&Message::request("GET", path, ""))
     }
 }
 
 /// The fields of a certificate that tests check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCert {
     /// The serial number, in lowercase hex without leading zero bytes.
     pub serial: String,
     /// The SubjectPublicKeyInfo, in hex.
@@ -67,13 +68,15 @@ pub struct Issued {
     pub until_ms: u64,
 }
 
-impl Issued {
+impl IssuedCert {
     /// Reads the first certificate of a chain in PEM.
     pub fn leaf_of(chain: &str) -> Self {
-        Self::of(&CertificateDer::from_pem_slice(chain.as_bytes()).expect("a chain is in PEM"))
+        Self::from_der(
+            &CertificateDer::from_pem_slice(chain.as_bytes()).expect("a chain is in PEM"),
+        )
     }
 
-    fn of(der: &[u8]) -> Self {
+    fn from_der(der: &[u8]) -> Self {
         let (_, leaf) = x509_parser::parse_x509_certificate(der).expect("it is a certificate");
         Self {
             serial: serial_in_hex(leaf.raw_serial()),

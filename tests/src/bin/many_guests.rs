@@ -6,11 +6,11 @@ use std::{fs, thread};
 
 use clap::Parser;
 use peerage_tests::dockerd::Dockerd;
-use peerage_tests::figures::quantile;
-use peerage_tests::hosts::{ENGINES, Host, Kit, Site};
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::hosts::{ENGINES, Host, HostKit, Site};
 use peerage_tests::process::{cpu_seconds, rss_bytes};
-use peerage_tests::sim::keepers::cost;
+use peerage_tests::sim::inventory_replication::replication_cost;
+use peerage_tests::stats::quantile;
+use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Browser, Fleet};
 
 /// Number of guests per node.
@@ -31,14 +31,14 @@ struct Options {
 fn main() {
     let Options { nodes, idle } = Options::parse();
     println!("| what | median (least to most) |\n| --- | --- |");
-    large(nodes);
-    simulated();
-    if let Some(kit) = Kit::with_engines() {
-        real(&kit, Duration::from_secs(idle));
+    measure_large_cluster(nodes);
+    measure_simulated();
+    if let Some(kit) = HostKit::with_engines() {
+        measure_real_engines(&kit, Duration::from_secs(idle));
     }
 }
 
-fn row(what: &str, times: &[Duration]) {
+fn print_row(what: &str, times: &[Duration]) {
     let ms = |share| quantile(times, share).as_secs_f64() * 1e3;
     println!(
         "| {what} | {:.0} ms ({:.0} to {:.0}; p99 {:.0}; n = {}) |",
@@ -50,33 +50,35 @@ fn row(what: &str, times: &[Duration]) {
     );
 }
 
-fn large(nodes: usize) {
+fn measure_large_cluster(nodes: usize) {
     let names: Vec<String> = (0..GUESTS).map(|number| format!("shop-app-{number}")).collect();
     let engines: Vec<Dockerd> = (0..nodes)
-        .map(|_| Dockerd::with(&names.iter().map(String::as_str).collect::<Vec<_>>()))
+        .map(|_| Dockerd::with_containers(&names.iter().map(String::as_str).collect::<Vec<_>>()))
         .collect();
-    let fleet = Fleet::found_of(
+    let fleet = Fleet::create_from(
         engines.iter().enumerate().map(|(at, it)| it.agent(&format!("pve-{}", at + 1))).collect(),
     );
     // Wait until the joins are over and all inventories are replicated.
     thread::sleep(Duration::from_secs(20));
     let all = nodes * GUESTS;
     let tree = |agent: &Agent| {
-        let (took, text) = timed(agent, "/api/v1/tree");
+        let (took, text) = timed_get(agent, "/api/v1/tree");
         assert_eq!(text.matches("\"engine_state\"").count(), all);
         took
     };
-    row(
+    print_row(
         &format!("tree of {nodes} x {GUESTS}, cold"),
         &fleet.iter().skip(1).take(7).map(tree).collect::<Vec<_>>(),
     );
     let before = rss_bytes(fleet[0].pid());
     tree(&fleet[0]);
-    row("the same from memory", &(0..100).map(|_| tree(&fleet[0])).collect::<Vec<_>>());
+    print_row("the same from memory", &(0..100).map(|_| tree(&fleet[0])).collect::<Vec<_>>());
     for query in ["", "?q=state:running+app-1&from=500"] {
-        row(
+        print_row(
             &format!("page /guests{query} of {all} guests"),
-            &(0..200).map(|_| timed(&fleet[0], &format!("/guests{query}")).0).collect::<Vec<_>>(),
+            &(0..200)
+                .map(|_| timed_get(&fleet[0], &format!("/guests{query}")).0)
+                .collect::<Vec<_>>(),
         );
     }
     println!(
@@ -84,16 +86,16 @@ fn large(nodes: usize) {
         (rss_bytes(fleet[0].pid()) - before) / 1e6
     );
     if peerage_tests::skip::is_installed("chromedriver") {
-        let browser = Browser::before(&fleet[0]);
+        let browser = Browser::signed_in(&fleet[0]);
         browser.open(&format!("/guests?q=node:pve-{nodes}+name:shop-app-7"));
         let change = |state: &&str| {
             thread::sleep(Duration::from_millis(1300));
             let begun = Instant::now();
-            engines[nodes - 1].set("shop-app-7", state);
-            browser.shows("main tbody", state);
+            engines[nodes - 1].set_state("shop-app-7", state);
+            browser.wait_for_text("main tbody", state);
             begun.elapsed()
         };
-        row(
+        print_row(
             "a change, until an open page of another node shows it",
             &["paused", "running"].repeat(5).iter().map(change).collect::<Vec<_>>(),
         );
@@ -102,7 +104,7 @@ fn large(nodes: usize) {
 
 /// Returns the time to the last byte of a response, and the response. It is not parsed, to exclude
 /// the benchmark's own time.
-fn timed(agent: &Agent, path: &str) -> (Duration, String) {
+fn timed_get(agent: &Agent, path: &str) -> (Duration, String) {
     use std::io::{Read as _, Write as _};
     let mut stream =
         std::os::unix::net::UnixStream::connect(agent.socket()).expect("the agent answers");
@@ -115,9 +117,9 @@ fn timed(agent: &Agent, path: &str) -> (Duration, String) {
     (begun.elapsed(), text)
 }
 
-fn simulated() {
+fn measure_simulated() {
     for (what, changes) in [("idle", 0), ("one change per guest and day", GUESTS)] {
-        let cost = cost(1000, GUESTS, changes, Duration::from_secs(24 * 3600));
+        let cost = replication_cost(1000, GUESTS, changes, Duration::from_secs(24 * 3600));
         println!(
             "| simulated 1,000 x {GUESTS}, {what}: sent per node for keepers | {:.1} B/s (an inventory has {} B; a node keeps at most {}) |",
             cost.bytes_per_second, cost.inventory_bytes, cost.kept_max
@@ -126,39 +128,39 @@ fn simulated() {
 }
 
 /// Compares two real hosts: one with a guest in each engine, and one with guests turned off.
-fn real(kit: &Kit, idle: Duration) {
-    let site = Site::founded(kit, 2);
+fn measure_real_engines(kit: &HostKit, idle: Duration) {
+    let site = Site::with_cluster(kit, 2);
     let (host, other) = (&site[0], &site[1]);
     other.shell("echo 'guests = \"off\"' >>/etc/peerage/peerage.toml; systemctl restart peerage");
     host.shell("systemctl restart peerage");
     host.allow_engines();
     for engine in ENGINES {
-        host.at_engine(engine.make);
+        host.engine_shell(engine.create);
         let kill = |_| {
-            other.shows(engine.word, engine.guest, |guest| guest["state"] == "running");
-            let pid = host.at_engine(engine.pid);
+            other.wait_for_guest(engine.name, engine.guest, |guest| guest["state"] == "running");
+            let pid = host.engine_shell(engine.pid);
             thread::sleep(Duration::from_millis(1300));
             let begun = Instant::now();
             host.shell(&format!("kill -9 {pid}"));
-            other.shows(engine.word, engine.guest, |guest| guest["state"] != "running");
+            other.wait_for_guest(engine.name, engine.guest, |guest| guest["state"] != "running");
             let took = begun.elapsed();
             let start = || {
                 other
-                    .cli(&["guest", "start", &format!("pve-1/{}:{}", engine.word, engine.guest)])
+                    .cli(&["guest", "start", &format!("pve-1/{}:{}", engine.name, engine.guest)])
                     .code
             };
             until("it starts again", LATER, start, |code| *code == 0);
             took
         };
-        row(
-            &format!("{}:{} is killed, until another node shows it", engine.word, engine.guest),
+        print_row(
+            &format!("{}:{} is killed, until another node shows it", engine.name, engine.guest),
             &(0..3).map(kill).collect::<Vec<_>>(),
         );
     }
     let processes = [
-        ("the agent with guests off", other.agent()),
-        ("the agent with all engines", host.agent()),
-        ("its helper", hands(host)),
+        ("the agent with guests off", other.agent_pid()),
+        ("the agent with all engines", host.agent_pid()),
+        ("its helper", helper_pid(host)),
     ];
     let before = processes.map(|(_, pid)| cpu_seconds(pid));
     thread::sleep(idle);
@@ -169,18 +171,18 @@ fn real(kit: &Kit, idle: Duration) {
 }
 
 /// Returns the process ID of the host's helper, in this machine's PID namespace.
-fn hands(host: &Host) -> u32 {
+fn helper_pid(host: &Host) -> u32 {
     let group =
-        fs::read_to_string(format!("/proc/{}/cgroup", host.agent())).expect("the agent runs");
+        fs::read_to_string(format!("/proc/{}/cgroup", host.agent_pid())).expect("the agent runs");
     let group = group.replace("peerage.service", "peerage-hands.service");
     let unified = |text: &str| text.lines().find(|line| line.starts_with("0::")).map(str::to_owned);
     let pids = fs::read_dir("/proc")
         .expect("there is /proc")
         .flatten()
         .filter_map(|it| it.file_name().to_str()?.parse().ok());
-    let is_hands = |pid: &u32| {
+    let is_helper = |pid: &u32| {
         fs::read_to_string(format!("/proc/{pid}/cgroup"))
             .is_ok_and(|it| unified(&it) == unified(&group))
     };
-    pids.into_iter().find(is_hands).expect("the helper runs")
+    pids.into_iter().find(is_helper).expect("the helper runs")
 }

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use crate::patience::{POLL, SOON, eventually};
+use crate::wait::{POLL, SOON, eventually};
 
 /// Where control groups are mounted.
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// Maximum number of attempts to remove a cgroup while its last processes exit.
-const ENDS_MAX: u32 = 500;
+const REMOVE_ATTEMPTS_MAX: u32 = 500;
 
 /// Returns the hierarchies in which a host needs a cgroup, the unified one first.
 ///
@@ -30,7 +30,7 @@ pub(super) fn hierarchies() -> Result<Vec<PathBuf>, String> {
         return Err(format!("no unified control groups under {ROOT}"));
     };
     // Check that this process is allowed to create a cgroup.
-    let trial = found[0].join(super::kit::unique());
+    let trial = found[0].join(super::kit::unique_name());
     fs::create_dir(&trial)
         .and_then(|()| fs::remove_dir(&trial))
         .map_err(|error| format!("control groups cannot be made: {error}"))?;
@@ -40,12 +40,12 @@ pub(super) fn hierarchies() -> Result<Vec<PathBuf>, String> {
 /// The cgroups of one host, removed on drop. Their processes must have exited or be exiting by
 /// then.
 #[derive(Debug)]
-pub struct Groups {
+pub struct Cgroups {
     /// One in each hierarchy, the unified one first.
     folders: Vec<PathBuf>,
 }
 
-impl Groups {
+impl Cgroups {
     /// Creates a cgroup with this name in each hierarchy.
     ///
     /// # Panics
@@ -60,12 +60,12 @@ impl Groups {
     }
 
     /// Returns the `cgroup.procs` files, to which a process writes its PID to join.
-    pub fn doors(&self) -> impl Iterator<Item = PathBuf> {
+    pub fn procs_files(&self) -> impl Iterator<Item = PathBuf> {
         self.folders.iter().map(|folder| folder.join("cgroup.procs"))
     }
 
     /// Returns the PID of the host's init, once it has started.
-    pub fn init(&self) -> Option<u32> {
+    pub fn init_pid(&self) -> Option<u32> {
         let name = |id: &u32| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
         let processes = self.processes("payload/init.scope");
         processes.into_iter().find(|id| name(id) == "systemd\n")
@@ -97,11 +97,11 @@ impl Groups {
     }
 }
 
-impl Drop for Groups {
+impl Drop for Cgroups {
     fn drop(&mut self) {
         for folder in &self.folders {
             // A host's last processes may outlive its init.
-            for _ in 0..ENDS_MAX {
+            for _ in 0..REMOVE_ATTEMPTS_MAX {
                 if remove(folder).is_ok() {
                     break;
                 }

@@ -10,7 +10,7 @@ use std::thread;
 use rustix::ioctl::{self, opcode};
 
 use super::kit::system;
-use crate::patience::POLL;
+use crate::wait::POLL;
 
 /// Maximum number of unmount attempts. A host that has just exited keeps the mount busy for a
 /// while.
@@ -27,7 +27,7 @@ impl Disk {
     ///
     /// # Panics
     /// If the mount fails.
-    pub fn over(image: &Path, folder: &Path) -> Self {
+    pub fn overlay(image: &Path, folder: &Path) -> Self {
         let [upper, work, root] = ["upper", "work", "root"].map(|name| folder.join(name));
         for made in [&upper, &work, &root] {
             fs::create_dir(made).expect("a folder of the test can be written");
@@ -38,7 +38,7 @@ impl Disk {
             upper.display(),
             work.display()
         );
-        system("mount", &["-t", "overlay", "overlay", "-o", &layers, text(&root)]);
+        system("mount", &["-t", "overlay", "overlay", "-o", &layers, path_str(&root)]);
         Self { root }
     }
 
@@ -70,7 +70,7 @@ impl Volume {
         let (image, mounted) = (folder.join("volume.ext4"), folder.join("volume"));
         let file = File::create(&image).expect("a folder of the test can be written");
         file.set_len(megabytes << 20).expect("a file can be as long");
-        system("mkfs.ext4", &["-q", "-F", "-m", "0", text(&image)]);
+        system("mkfs.ext4", &["-q", "-F", "-m", "0", path_str(&image)]);
         fs::create_dir(&mounted).expect("a folder of the test can be written");
         let volume = Self { image, mounted };
         volume.mount();
@@ -85,7 +85,7 @@ impl Volume {
     /// Shuts the file system down like a power cut: unsynced data is lost. All I/O fails until
     /// [`Volume::restore`].
     #[allow(unsafe_code)]
-    pub fn cut(&self) {
+    pub fn cut_power(&self) {
         /// `EXT4_IOC_SHUTDOWN`, without writing the file system's own journal first.
         const SHUTDOWN: ioctl::Opcode = opcode::read::<u32>(b'X', 125);
         const WITHOUT_FLUSH: u32 = 2;
@@ -106,14 +106,14 @@ impl Volume {
         unmount(&self.mounted);
         // Other hosts may still hold the mount, which keeps the file system that was shut down
         // alive. So the volume goes on with a copy of what had reached the disk.
-        let image = self.image.with_extension(format!("after-{}", super::kit::unique()));
+        let image = self.image.with_extension(format!("after-{}", super::kit::unique_name()));
         fs::copy(&self.image, &image).expect("a folder of the test can be written");
         self.image = image;
         self.mount();
     }
 
     fn mount(&self) {
-        system("mount", &["-o", "loop", text(&self.image), text(&self.mounted)]);
+        system("mount", &["-o", "loop", path_str(&self.image), path_str(&self.mounted)]);
     }
 }
 
@@ -126,7 +126,7 @@ impl Drop for Volume {
 fn unmount(path: &Path) {
     for _ in 0..UNMOUNTS_MAX {
         let done = Command::new("umount").arg(path).output();
-        let busy = |said: &[u8]| String::from_utf8_lossy(said).contains("busy");
+        let busy = |stderr: &[u8]| String::from_utf8_lossy(stderr).contains("busy");
         match done {
             Ok(done) if !done.status.success() && busy(&done.stderr) => thread::sleep(POLL),
             _ => return,
@@ -135,6 +135,6 @@ fn unmount(path: &Path) {
     eprintln!("{} is still in use", path.display());
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("temporary folders have plain names")
 }

@@ -1,23 +1,23 @@
-//! Guests of real engines, on a host of [`Kit::with_engines`](super::Kit::with_engines).
+//! Guests of real engines, on a host of [`HostKit::with_engines`](super::HostKit::with_engines).
 
 use serde_json::Value;
 
 use super::host::Host;
-use crate::patience::{LATER, until};
+use crate::wait::{LATER, until};
 
 /// A real engine, with shell commands that manage its test guest without going through the agent.
 #[derive(Debug, Clone, Copy)]
 pub struct RealEngine {
     /// The engine's name.
-    pub word: &'static str,
+    pub name: &'static str,
     /// The guest's name as the agent reports it.
     pub guest: &'static str,
     /// Creates and starts the guest.
-    pub make: &'static str,
+    pub create: &'static str,
     /// Prints the PID of the guest's init process.
     pub pid: &'static str,
     /// Prints the guest's ID and its state as the engine reports it.
-    pub told: &'static str,
+    pub id_and_state: &'static str,
 }
 
 /// A shell function that runs a command as the user ada, who has a rootless Podman.
@@ -26,75 +26,76 @@ const AS_ADA: &str = "ada() { systemd-run -q --pipe --wait --uid=ada -p KillMode
 /// All engines that can run inside a container host.
 pub const ENGINES: [RealEngine; 7] = [
     RealEngine {
-        word: "docker",
+        name: "docker",
         guest: "one",
-        make: "docker import /srv/box.tar box && docker run -d --name one box /sbin/init",
+        create: "docker import /srv/box.tar box && docker run -d --name one box /sbin/init",
         pid: "docker inspect -f '{{.State.Pid}}' one",
-        told: "docker inspect -f '{{.Id}} {{.State.Status}}' one",
+        id_and_state: "docker inspect -f '{{.Id}} {{.State.Status}}' one",
     },
     RealEngine {
-        word: "podman",
+        name: "podman",
         guest: "one",
-        make: "podman import -q /srv/box.tar box && podman run -d --name one box /sbin/init",
+        create: "podman import -q /srv/box.tar box && podman run -d --name one box /sbin/init",
         pid: "podman inspect -f '{{.State.Pid}}' one",
-        told: "podman inspect -f '{{.Id}} {{.State.Status}}' one",
+        id_and_state: "podman inspect -f '{{.Id}} {{.State.Status}}' one",
     },
     RealEngine {
-        word: "podman",
+        name: "podman",
         guest: "one@ada",
-        make: "useradd -m -u 1000 ada && loginctl enable-linger ada && systemctl start user@1000 && \
+        create: "useradd -m -u 1000 ada && loginctl enable-linger ada && systemctl start user@1000 && \
                ada systemctl --user start podman.socket && ada podman import -q /srv/box.tar box && \
                ada podman run -d --network none --name one box /sbin/init",
         pid: "ada podman inspect -f '{{.State.Pid}}' one",
-        told: "ada podman inspect -f '{{.Id}} {{.State.Status}}' one",
+        id_and_state: "ada podman inspect -f '{{.Id}} {{.State.Status}}' one",
     },
     RealEngine {
-        word: "libvirt",
+        name: "libvirt",
         guest: "one",
-        make: "echo \"<domain type='qemu'><name>one</name><memory unit='MiB'>32</memory><os><type>hvm</type></os>\
+        create: "echo \"<domain type='qemu'><name>one</name><memory unit='MiB'>32</memory><os><type>hvm</type></os>\
                <features><acpi/></features><devices><interface type='user'><mac address='52:54:00:00:00:07'/>\
                <rom enabled='no'/></interface></devices></domain>\" >/run/one.xml && virsh define /run/one.xml && virsh start one",
         pid: "cat /run/libvirt/qemu/one.pid",
-        told: "echo $(virsh domuuid one) $(virsh domstate one)",
+        id_and_state: "echo $(virsh domuuid one) $(virsh domstate one)",
     },
     RealEngine {
-        word: "lxc",
+        name: "lxc",
         guest: "one",
-        make: "mkdir -m 770 /var/lib/lxc/one && printf 'lxc.rootfs.path = /srv/box\\nlxc.net.0.type = empty\\n\
+        create: "mkdir -m 770 /var/lib/lxc/one && printf 'lxc.rootfs.path = /srv/box\\nlxc.net.0.type = empty\\n\
                lxc.apparmor.profile = unconfined\\n' >/var/lib/lxc/one/config && lxc-start one",
         pid: "lxc-info -Hp one",
-        told: "echo one $(lxc-info -Hs one)",
+        id_and_state: "echo one $(lxc-info -Hs one)",
     },
     RealEngine {
-        word: "machined",
+        name: "machined",
         guest: "one",
-        make: "cp -a /srv/box /var/lib/machines/one && machinectl start one",
+        create: "cp -a /srv/box /var/lib/machines/one && machinectl start one",
         pid: "machinectl show --value -p Leader one",
-        told: "echo one $(machinectl show --value -p State one)",
+        id_and_state: "echo one $(machinectl show --value -p State one)",
     },
     RealEngine {
-        word: "incus",
+        name: "incus",
         guest: "i",
-        make: "export HOME=/root && cd /run && lxc storage create own dir && lxc profile device add default root disk path=/ pool=own && \
+        create: "export HOME=/root && cd /run && lxc storage create own dir && lxc profile device add default root disk path=/ pool=own && \
                printf 'architecture: %s\\ncreation_date: 1\\n' $(uname -m) >metadata.yaml && tar -cf meta.tar metadata.yaml && \
                lxc image import meta.tar /srv/box.tar --alias box && lxc launch box i -c security.privileged=true",
         pid: "HOME=/root lxc list -f csv -c p i",
-        told: "echo i $(HOME=/root lxc list -f csv -c s i)",
+        id_and_state: "echo i $(HOME=/root lxc list -f csv -c s i)",
     },
 ];
 
 impl Host {
     /// Runs one of the commands of a [`RealEngine`].
     #[track_caller]
-    pub fn at_engine(&self, line: &str) -> String {
+    pub fn engine_shell(&self, line: &str) -> String {
         self.shell(&format!("{AS_ADA}; {line}"))
     }
 
     /// Waits until the container's init has installed its signal handlers and is sleeping. The
     /// kernel drops signals that a PID 1 does not handle yet (pid_namespaces(7)).
     #[track_caller]
-    pub fn awaits_signals(&self, engine: RealEngine) {
-        let sleeps = || self.at_engine(&format!("pgrep -c -x -P $({}) sleep || true", engine.pid));
+    pub fn wait_for_signal_handlers(&self, engine: RealEngine) {
+        let sleeps =
+            || self.engine_shell(&format!("pgrep -c -x -P $({}) sleep || true", engine.pid));
         until("its first process takes signals", LATER, sleeps, |count| count == "1");
     }
 
@@ -113,12 +114,17 @@ impl Host {
 
     /// Waits until a guest, as listed by this host's agent, satisfies the predicate.
     #[track_caller]
-    pub fn shows(&self, engine: &str, name: &str, right: impl Fn(&Value) -> bool) -> Value {
+    pub fn wait_for_guest(
+        &self,
+        engine: &str,
+        name: &str,
+        predicate: impl Fn(&Value) -> bool,
+    ) -> Value {
         until(
             &format!("{} shows {engine}:{name} so", self.name()),
             LATER,
             || self.guest(engine, name),
-            right,
+            predicate,
         )
     }
 }

@@ -11,14 +11,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::cgroup::Groups;
+use super::cgroup::Cgroups;
 use super::disk::{Disk, Volume};
-use super::kit::{Kit, unique};
-use crate::agent::{die_with_parent, exit_of};
-use crate::client::{Client, Failure};
-use crate::command::{self, Ran};
+use super::kit::{HostKit, unique_name};
+use crate::agent::{die_with_parent, wait_with_timeout};
+use crate::client::{Client, RequestFailure};
+use crate::command::{self, ProcessOutput};
 use crate::netlab::Namespace;
-use crate::patience::{LATER, SOON, eventually};
+use crate::wait::{LATER, SOON, eventually};
 
 /// The data directory of an installed agent.
 const DATA: &str = "/var/lib/peerage";
@@ -27,19 +27,19 @@ const DATA: &str = "/var/lib/peerage";
 const PACKAGE: &str = "/srv/peerage.deb";
 
 /// The exit code with which systemd-nspawn reports a reboot.
-const REBOOT: i32 = 133;
+const REBOOT_EXIT_CODE: i32 = 133;
 
 /// Timeout for a command on a host, in seconds.
 const COMMAND_SECONDS: &str = "120";
 
 /// Timeout for a clean shutdown.
-const SHUTDOWN_BOUND: Duration = Duration::from_secs(60);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of journal lines printed when a test fails.
 const JOURNAL_LINES: &str = "40";
 
 /// The systemd-nspawn options that a host needs to run guests.
-const FOR_ENGINES: [&str; 5] = [
+const ENGINE_OPTIONS: [&str; 5] = [
     "--capability=all",
     "--system-call-filter=@keyring",
     "--system-call-filter=bpf",
@@ -48,7 +48,7 @@ const FOR_ENGINES: [&str; 5] = [
 ];
 
 /// Directories in which engines create overlay mounts, which cannot be on the host's overlay root.
-const LAYERED: [&str; 3] = ["/var/lib/containers", "/var/lib/docker", "/home"];
+const OVERLAY_DIRS: [&str; 3] = ["/var/lib/containers", "/var/lib/docker", "/home"];
 
 /// A host, powered on or off. It is destroyed on drop.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct Host {
     container: Option<Child>,
     init: Option<u32>,
     namespace: Arc<Namespace>,
-    groups: Groups,
+    groups: Cgroups,
     has_engines: bool,
     volume: Option<Volume>,
     disk: Disk,
@@ -72,20 +72,20 @@ impl Host {
     ///
     /// # Panics
     /// If its disk cannot be created.
-    pub fn new(kit: &Kit, name: &str, namespace: Arc<Namespace>) -> Self {
+    pub fn new(kit: &HostKit, name: &str, namespace: Arc<Namespace>) -> Self {
         let home = tempfile::Builder::new().prefix("peerage-host-").tempdir();
         let home = home.expect("a temporary folder can be made");
-        let disk = Disk::over(kit.image(), home.path());
+        let disk = Disk::overlay(kit.image(), home.path());
         fs::write(disk.root().join("etc/hostname"), format!("{name}\n")).expect("a root is ours");
         fs::copy(kit.package(), disk.root().join(PACKAGE.trim_start_matches('/')))
             .expect("the package is there");
-        let machine = unique();
+        let machine = unique_name();
         Self {
             name: name.to_owned(),
             container: None,
             init: None,
             namespace,
-            groups: Groups::new(&machine),
+            groups: Cgroups::new(&machine),
             machine,
             has_engines: kit.has_engines(),
             volume: None,
@@ -122,11 +122,11 @@ impl Host {
     /// The host is killed when the calling thread exits, so that thread must outlive it.
     pub fn power_on(&mut self) {
         assert!(self.container.is_none(), "{} is on", self.name);
-        let console = fs::File::options().create(true).append(true).open(self.console());
+        let console = fs::File::options().create(true).append(true).open(self.console_log());
         let console = console.expect("a folder of the test can be written");
         // The shell joins the cgroups before it execs systemd-nspawn.
         let enter: Vec<_> =
-            self.groups.doors().map(|d| format!("echo $$ >{}", d.display())).collect();
+            self.groups.procs_files().map(|d| format!("echo $$ >{}", d.display())).collect();
         let mut container = Command::new("sh");
         container
             .args(["-c", &format!("{} && exec systemd-nspawn \"$@\"", enter.join(" && ")), "sh"])
@@ -142,14 +142,14 @@ impl Host {
             container.arg(format!("--bind={}:{DATA}", volume.path().display()));
         }
         if self.has_engines {
-            container.env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "1").args(FOR_ENGINES);
-            for folder in LAYERED {
+            container.env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "1").args(ENGINE_OPTIONS);
+            for folder in OVERLAY_DIRS {
                 let real = self.home.path().join(folder.replace('/', "-"));
                 fs::create_dir_all(&real).expect("a folder of the test can be written");
                 container.arg(format!("--bind={}:{folder}", real.display()));
             }
         }
-        command::clean(&mut container);
+        command::clean_env(&mut container);
         container
             .env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1")
             .env("SYSTEMD_NSPAWN_LOCK", "0")
@@ -164,13 +164,13 @@ impl Host {
     ///
     /// # Panics
     /// On timeout.
-    pub fn up(&mut self) {
+    pub fn wait_booted(&mut self) {
         let init = eventually(&format!("{} boots", self.name), LATER, || {
             let init = self
                 .groups
-                .init()
-                .filter(|init| seen_by(*init).join("run/systemd/private").exists());
-            init.ok_or_else(|| fs::read_to_string(self.console()).unwrap_or_default())
+                .init_pid()
+                .filter(|init| process_root(*init).join("run/systemd/private").exists());
+            init.ok_or_else(|| fs::read_to_string(self.console_log()).unwrap_or_default())
         });
         self.init = Some(init);
         // This exits with 1 if a unit failed. Each test decides whether that is acceptable.
@@ -182,9 +182,9 @@ impl Host {
     /// # Panics
     /// If it does not shut down.
     pub fn reboot(&mut self) {
-        self.run(&["systemctl", "--no-block", "reboot"]).exits(0);
-        let ended = self.off();
-        assert_eq!(ended.code(), Some(REBOOT), "{} went down to boot again", self.name);
+        self.run(&["systemctl", "--no-block", "reboot"]).assert_exit(0);
+        let ended = self.wait_off();
+        assert_eq!(ended.code(), Some(REBOOT_EXIT_CODE), "{} went down to boot again", self.name);
         self.power_on();
     }
 
@@ -195,11 +195,11 @@ impl Host {
         // succeed though its data is lost, and no program outlives a real power cut to see that.
         self.freeze();
         if let Some(volume) = &self.volume {
-            volume.cut();
+            volume.cut_power();
         }
-        send(self.init.expect("it is up"), Signal::KILL);
+        send_signal(self.init.expect("it is up"), Signal::KILL);
         self.thaw();
-        self.off();
+        self.wait_off();
         if let Some(volume) = &mut self.volume {
             volume.restore();
         }
@@ -216,13 +216,13 @@ impl Host {
     }
 
     /// Runs a command on the host as root.
-    pub fn run(&self, command: &[&str]) -> Ran {
-        self.run_with(command, "")
+    pub fn run(&self, command: &[&str]) -> ProcessOutput {
+        self.run_with_stdin(command, "")
     }
 
     /// Like [`Host::run`], with `stdin` as standard input.
-    pub fn run_with(&self, command: &[&str], stdin: &str) -> Ran {
-        Ran::run(&mut self.command(command), stdin)
+    pub fn run_with_stdin(&self, command: &[&str], stdin: &str) -> ProcessOutput {
+        ProcessOutput::run(&mut self.command(command), stdin)
     }
 
     /// Returns the command that [`Host::run`] runs.
@@ -245,25 +245,25 @@ impl Host {
     /// Runs a shell command, which must succeed, and returns its output.
     #[track_caller]
     pub fn shell(&self, line: &str) -> String {
-        self.run(&["sh", "-euc", line]).exits(0).stdout.trim_end().to_owned()
+        self.run(&["sh", "-euc", line]).assert_exit(0).stdout.trim_end().to_owned()
     }
 
     /// Installs the package, which starts the agent.
     #[track_caller]
     pub fn install(&self) {
-        self.run(&["dpkg", "--install", PACKAGE]).exits(0);
+        self.run(&["dpkg", "--install", PACKAGE]).assert_exit(0);
     }
 
     /// Returns a systemd property of the agent's unit.
     #[track_caller]
-    pub fn unit(&self, property: &str) -> String {
+    pub fn unit_property(&self, property: &str) -> String {
         self.shell(&format!("systemctl show --value --property {property} peerage"))
     }
 
     /// Returns the agent's PID in this machine's PID namespace.
     #[track_caller]
-    pub fn agent(&self) -> u32 {
-        let inside = self.unit("MainPID");
+    pub fn agent_pid(&self) -> u32 {
+        let inside = self.unit_property("MainPID");
         let processes = self.groups.processes("payload/system.slice/peerage.service");
         let own = |id: &&u32| {
             let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
@@ -275,7 +275,7 @@ impl Host {
 
     /// Sends the agent a signal.
     pub fn signal_agent(&self, signal: Signal) {
-        send(self.agent(), signal);
+        send_signal(self.agent_pid(), signal);
     }
 
     /// Returns the journal of the agent's unit since the first boot. `options` are passed to
@@ -286,7 +286,7 @@ impl Host {
     }
 
     /// Runs `peerage ARGS` on the host.
-    pub fn cli(&self, args: &[&str]) -> Ran {
+    pub fn cli(&self, args: &[&str]) -> ProcessOutput {
         self.run(&[&["peerage"], args].concat())
     }
 
@@ -296,12 +296,12 @@ impl Host {
     /// If the host is off.
     pub fn client(&self) -> Client {
         let init = self.init.unwrap_or_else(|| panic!("{} is off", self.name));
-        Client::new(seen_by(init).join("run/peerage/peerage.sock"))
+        Client::new(process_root(init).join("run/peerage/peerage.sock"))
     }
 
     /// Waits until the agent responds.
     #[track_caller]
-    pub fn answers(&self) {
+    pub fn wait_ready(&self) {
         let client = self.client();
         eventually(&format!("{} answers", self.name), SOON, || client.get("status"));
     }
@@ -319,7 +319,7 @@ impl Host {
     ///
     /// # Errors
     /// If the request fails.
-    pub fn set(&self, path: &str, fields: Value) -> Result<Value, Failure> {
+    pub fn set(&self, path: &str, fields: Value) -> Result<Value, RequestFailure> {
         self.client().patch(&format!("settings/{path}"), &json!({ "set": fields }))
     }
 
@@ -333,30 +333,30 @@ impl Host {
     /// Returns the events that the agent retains, oldest first.
     #[track_caller]
     pub fn events(&self) -> Vec<Value> {
-        let told = self.cli(&["events", "--json"]).exits(0).stdout;
-        told.lines().map(|line| serde_json::from_str(line).expect("an event is JSON")).collect()
+        let stdout = self.cli(&["events", "--json"]).assert_exit(0).stdout;
+        stdout.lines().map(|line| serde_json::from_str(line).expect("an event is JSON")).collect()
     }
 
     /// Returns the messages of the events of this kind about `node`.
     #[track_caller]
-    pub fn told(&self, kind: &str, node: &str) -> Vec<String> {
+    pub fn event_messages(&self, kind: &str, node: &str) -> Vec<String> {
         let events = self.events().into_iter();
         let events = events.filter(|event| event["kind"] == kind && event["node"] == node);
         events.map(|event| event["message"].as_str().unwrap_or_default().to_owned()).collect()
     }
 
     /// Waits until the container has ended.
-    fn off(&mut self) -> ExitStatus {
+    fn wait_off(&mut self) -> ExitStatus {
         self.init = None;
         let mut container = self.container.take().expect("it is on");
-        let ended = exit_of(&mut container, SHUTDOWN_BOUND);
+        let ended = wait_with_timeout(&mut container, SHUTDOWN_TIMEOUT);
         ended.unwrap_or_else(|| {
             kill(&mut container);
-            panic!("{} did not go down: {:?}", self.name, fs::read_to_string(self.console()))
+            panic!("{} did not go down: {:?}", self.name, fs::read_to_string(self.console_log()))
         })
     }
 
-    fn console(&self) -> PathBuf {
+    fn console_log(&self) -> PathBuf {
         self.home.path().join("console.log")
     }
 }
@@ -385,11 +385,11 @@ fn kill(container: &mut Child) {
 }
 
 /// Returns the root directory as seen by `process`.
-fn seen_by(process: u32) -> PathBuf {
+fn process_root(process: u32) -> PathBuf {
     Path::new("/proc").join(process.to_string()).join("root")
 }
 
-fn send(process: u32, signal: Signal) {
+fn send_signal(process: u32, signal: Signal) {
     let id = i32::try_from(process).ok().and_then(Pid::from_raw).expect("a process has an id");
     kill_process(id, signal).expect("a process of ours takes signals");
 }

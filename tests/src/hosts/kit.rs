@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::cgroup::hierarchies;
-use crate::skip::{missing, require_programs, skipped};
+use crate::skip::{fail_missing, report_skip, require_programs};
 
 /// Environment variable with the path of the package. `IMAGE` names the image to boot (see
 /// `.ci/host-image`).
@@ -23,36 +23,36 @@ const TOOLS: &[&str] =
 
 /// A host image and a package, on a machine that is able to boot them.
 #[derive(Debug, Clone)]
-pub struct Kit {
+pub struct HostKit {
     image: PathBuf,
     package: PathBuf,
     has_engines: bool,
 }
 
-impl Kit {
+impl HostKit {
     /// Checks the prerequisites. Prints a skip notice and returns `None` if this machine cannot
     /// boot hosts.
     ///
     /// # Panics
     /// If the package, the image or a tool is missing.
-    pub fn here() -> Option<Self> {
+    pub fn detect() -> Option<Self> {
         let (Some(package), Some(image)) = (env::var_os(PACKAGE), env::var_os(IMAGE)) else {
-            missing(&format!("{PACKAGE} and {IMAGE}, as .ci/run sets them"));
+            fail_missing(&format!("{PACKAGE} and {IMAGE}, as .ci/run sets them"));
         };
         require_programs(TOOLS);
-        if let Err(why) = able() {
-            skipped(&format!("real hosts: {why}"));
+        if let Err(why) = check_support() {
+            report_skip(&format!("real hosts: {why}"));
             return None;
         }
         Some(Self { image: image.into(), package: package.into(), has_engines: false })
     }
 
-    /// Like [`here`](Self::here), for hosts with Docker, Podman, libvirt, LXC, LXD and machined.
+    /// Like [`detect`](Self::detect), for hosts with Docker, Podman, libvirt, LXC, LXD and machined.
     /// These hosts have all capabilities.
     pub fn with_engines() -> Option<Self> {
-        let kit = Self::here()?;
+        let kit = Self::detect()?;
         let Some(image) = env::var_os(ENGINES_IMAGE) else {
-            missing(&format!("{ENGINES_IMAGE}, as .ci/run sets it"));
+            fail_missing(&format!("{ENGINES_IMAGE}, as .ci/run sets it"));
         };
         Some(Self { image: image.into(), has_engines: true, ..kit })
     }
@@ -73,7 +73,7 @@ impl Kit {
 }
 
 /// Checks that this machine has what hosts need.
-fn able() -> Result<(), String> {
+fn check_support() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("only root can boot them".into());
     }
@@ -81,7 +81,7 @@ fn able() -> Result<(), String> {
 }
 
 /// Returns a name that is unique across tests and processes.
-pub(super) fn unique() -> String {
+pub(super) fn unique_name() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     format!("pt{}x{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
@@ -94,6 +94,6 @@ pub(super) fn unique() -> String {
 pub(super) fn system(program: &str, args: &[&str]) {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
     let output = output.unwrap_or_else(|error| panic!("{program}: {error}"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {}: {said}", args.join(" "));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {}: {stderr}", args.join(" "));
 }

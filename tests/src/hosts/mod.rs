@@ -12,9 +12,9 @@ mod host;
 mod kit;
 mod site;
 
-pub use cgroup::Groups;
+pub use cgroup::Cgroups;
 pub use disk::{Disk, Volume};
 pub use guests::{ENGINES, RealEngine};
 pub use host::Host;
-pub use kit::Kit;
+pub use kit::HostKit;
 pub use site::Site;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::host::Host;
-use super::kit::Kit;
+use super::kit::HostKit;
 use crate::fleet::DATA_CENTER;
 use crate::netlab::{Lab, Layout};
-use crate::patience::{LATER, eventually};
+use crate::wait::{LATER, eventually};
 
 /// Hosts `pve-1` to `pve-N`. Dereferences to a slice of hosts.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct Site {
 
 impl Site {
     /// Creates powered-off hosts with nothing installed.
-    pub fn built(kit: &Kit, hosts: usize) -> Self {
+    pub fn powered_off(kit: &HostKit, hosts: usize) -> Self {
         let network = Lab::build(Layout::of(hosts)).expect("who can boot hosts can connect them");
         let host =
             |host: usize| Host::new(kit, &format!("pve-{}", host + 1), network.host(host).clone());
@@ -30,41 +30,41 @@ impl Site {
     }
 
     /// Creates and boots hosts with nothing installed.
-    pub fn booted(kit: &Kit, hosts: usize) -> Self {
-        let mut site = Self::built(kit, hosts);
+    pub fn booted(kit: &HostKit, hosts: usize) -> Self {
+        let mut site = Self::powered_off(kit, hosts);
         site.power_on();
         site
     }
 
     /// Creates and boots hosts, installs the package, and forms a cluster.
-    pub fn founded(kit: &Kit, hosts: usize) -> Self {
-        let mut site = Self::built(kit, hosts);
+    pub fn with_cluster(kit: &HostKit, hosts: usize) -> Self {
+        let mut site = Self::powered_off(kit, hosts);
         site.power_on();
-        site.found();
+        site.form_cluster();
         site
     }
 
     /// Powers all hosts on and waits until they have booted.
     pub fn power_on(&mut self) {
         self.hosts.iter_mut().for_each(Host::power_on);
-        self.hosts.iter_mut().for_each(Host::up);
+        self.hosts.iter_mut().for_each(Host::wait_booted);
     }
 
     /// Installs the package on all hosts, creates a cluster on the first, and joins the others.
-    pub fn found(&self) {
-        self.at_once(Host::install);
-        self[0].cli(&["create", DATA_CENTER]).exits(0);
-        let token = self[0].cli(&["invite", "--uses", "any"]).exits(0).stdout;
+    pub fn form_cluster(&self) {
+        self.for_each_parallel(Host::install);
+        self[0].cli(&["create", DATA_CENTER]).assert_exit(0);
+        let token = self[0].cli(&["invite", "--uses", "any"]).assert_exit(0).stdout;
         thread::scope(|scope| {
             for host in &self.hosts[1..] {
-                scope.spawn(|| host.cli(&["join", token.trim(), "--yes"]).exits(0));
+                scope.spawn(|| host.cli(&["join", token.trim(), "--yes"]).assert_exit(0));
             }
         });
-        self.all_see_all();
+        self.wait_all_alive();
     }
 
     /// Runs `act` on all hosts concurrently.
-    pub fn at_once(&self, act: impl Fn(&Host) + Sync) {
+    pub fn for_each_parallel(&self, act: impl Fn(&Host) + Sync) {
         thread::scope(|scope| {
             for host in &self.hosts {
                 scope.spawn(|| act(host));
@@ -79,9 +79,9 @@ impl Site {
 
     /// Waits until every host sees exactly the site's members, all alive.
     #[track_caller]
-    pub fn all_see_all(&self) {
+    pub fn wait_all_alive(&self) {
         eventually("all see all alive", LATER, || {
-            self.each(|host| {
+            self.check_each(|host| {
                 let status = host.client().get("status").unwrap_or_default();
                 let members = &status["members"];
                 let all = members["alive"] == self.len();
@@ -93,9 +93,9 @@ impl Site {
 
     /// Waits until all other hosts see member `name` in one of `states`.
     #[track_caller]
-    pub fn all_see(&self, name: &str, states: &[&str], bound: Duration) {
-        eventually(&format!("all see {name} {}", states.join(" or ")), bound, || {
-            self.each(|host| {
+    pub fn wait_for_state(&self, name: &str, states: &[&str], timeout: Duration) {
+        eventually(&format!("all see {name} {}", states.join(" or ")), timeout, || {
+            self.check_each(|host| {
                 // The host in question may be unable to respond.
                 if host.name() == name {
                     return Ok(());
@@ -108,9 +108,9 @@ impl Site {
 
     /// Waits until every host shows this document with these fields.
     #[track_caller]
-    pub fn all_read(&self, path: &str, fields: &Value) {
+    pub fn wait_for_fields(&self, path: &str, fields: &Value) {
         eventually(&format!("all read {path}"), LATER, || {
-            self.each(|host| {
+            self.check_each(|host| {
                 let found = host.fields(path);
                 if found == *fields { Ok(()) } else { Err(found) }
             })
@@ -119,8 +119,8 @@ impl Site {
 
     /// Checks each host. On failure, returns the name and the observed value of each one that
     /// failed.
-    fn each(&self, look: impl Fn(&Host) -> Result<(), Value>) -> Result<(), Vec<Value>> {
-        let named = |host: &Host| look(host).err().map(|seen| json!([host.name(), seen]));
+    fn check_each(&self, check: impl Fn(&Host) -> Result<(), Value>) -> Result<(), Vec<Value>> {
+        let named = |host: &Host| check(host).err().map(|seen| json!([host.name(), seen]));
         let wrong: Vec<_> = self.hosts.iter().filter_map(named).collect();
         if wrong.is_empty() { Ok(()) } else { Err(wrong) }
     }

@@ -11,7 +11,7 @@ const HOSTS_MAX: usize = 1_000;
 
 /// Largest lab that uses neighbour discovery. The kernel keeps 1,024 neighbour entries across all
 /// namespaces, so larger labs get static entries.
-const NEIGHBOURS_FOUND_MAX: usize = 16;
+const NEIGHBOUR_DISCOVERY_HOSTS_MAX: usize = 16;
 
 /// The IP address families that hosts have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,10 +59,10 @@ impl Layout {
 
     /// Returns the addresses of the host with this number, by network.
     pub(super) fn addresses(&self, number: u16) -> Vec<IpAddr> {
-        (0..self.networks).flat_map(|network| self.on(network, number)).collect()
+        (0..self.networks).flat_map(|network| self.addresses_on(network, number)).collect()
     }
 
-    fn on(&self, network: usize, number: u16) -> Vec<IpAddr> {
+    fn addresses_on(&self, network: usize, number: u16) -> Vec<IpAddr> {
         let network = u8::try_from(network).expect("a lab has few networks");
         let [high, low] = number.to_be_bytes();
         let v4 = IpAddr::V4(Ipv4Addr::new(10, 77 + network, high, low));
@@ -80,23 +80,23 @@ impl Layout {
         for network in 0..self.networks {
             // Without STP a port forwards immediately. Without multicast snooping, IPv6 neighbour
             // discovery works as on a plain switch.
-            line(
+            push_line(
                 &mut commands,
                 format_args!(
                     "link add br{network} type bridge stp_state 0 forward_delay 0 mcast_snooping 0"
                 ),
             );
-            line(&mut commands, format_args!("link set br{network} up"));
+            push_line(&mut commands, format_args!("link set br{network} up"));
             for (host, namespace) in hosts.iter().enumerate() {
                 let (port, path) = (port(network, host), namespace.path());
-                let (card, mac) = (card(network), mac(network, host));
-                line(
+                let (card, mac) = (interface_name(network), mac(network, host));
+                push_line(
                     &mut commands,
                     format_args!(
                         "link add {port} type veth peer name {card} address {mac} netns {path}"
                     ),
                 );
-                line(&mut commands, format_args!("link set {port} master br{network} up"));
+                push_line(&mut commands, format_args!("link set {port} master br{network} up"));
             }
         }
         commands
@@ -106,12 +106,15 @@ impl Layout {
     pub(super) fn host_commands(&self, number: u16) -> String {
         let mut commands = String::new();
         for network in 0..self.networks {
-            if !self.on(network, number).into_iter().any(|address| address.is_ipv6()) {
+            if !self.addresses_on(network, number).into_iter().any(|address| address.is_ipv6()) {
                 // With a link-local address, each host would keep sending router solicitations to
                 // all others.
-                line(&mut commands, format_args!("link set {} addrgenmode none", card(network)));
+                push_line(
+                    &mut commands,
+                    format_args!("link set {} addrgenmode none", interface_name(network)),
+                );
             }
-            line(&mut commands, format_args!("link set {} up", card(network)));
+            push_line(&mut commands, format_args!("link set {} up", interface_name(network)));
             self.address_commands(network, number, &mut commands);
         }
         commands
@@ -121,7 +124,10 @@ impl Layout {
     pub(super) fn renumber_commands(&self, number: u16) -> String {
         let mut commands = String::new();
         for network in 0..self.networks {
-            line(&mut commands, format_args!("addr flush dev {} scope global", card(network)));
+            push_line(
+                &mut commands,
+                format_args!("addr flush dev {} scope global", interface_name(network)),
+            );
             self.address_commands(network, number, &mut commands);
         }
         commands
@@ -131,11 +137,11 @@ impl Layout {
     /// the lab uses neighbour discovery.
     pub(super) fn neighbour_commands(&self, host: usize, number: u16) -> String {
         let mut commands = String::new();
-        if self.hosts > NEIGHBOURS_FOUND_MAX {
+        if self.hosts > NEIGHBOUR_DISCOVERY_HOSTS_MAX {
             for network in 0..self.networks {
-                let (card, mac) = (card(network), mac(network, host));
-                for address in self.on(network, number) {
-                    line(
+                let (card, mac) = (interface_name(network), mac(network, host));
+                for address in self.addresses_on(network, number) {
+                    push_line(
                         &mut commands,
                         format_args!(
                             "neigh replace {address} lladdr {mac} dev {card} nud permanent"
@@ -148,11 +154,11 @@ impl Layout {
     }
 
     fn address_commands(&self, network: usize, number: u16, commands: &mut String) {
-        for address in self.on(network, number) {
+        for address in self.addresses_on(network, number) {
             // Skip duplicate address detection, since addresses are unique by construction.
             let (bits, at_once) = if address.is_ipv6() { (64, " nodad") } else { (16, "") };
-            let card = card(network);
-            line(commands, format_args!("addr add {address}/{bits} dev {card}{at_once}"));
+            let card = interface_name(network);
+            push_line(commands, format_args!("addr add {address}/{bits} dev {card}{at_once}"));
         }
     }
 }
@@ -168,17 +174,17 @@ pub(super) fn port(network: usize, host: usize) -> String {
 }
 
 /// Returns the commands that disable GSO on a host's interface.
-pub(super) fn unbatched_commands(network: usize) -> String {
-    format!("link set {} gso_max_segs 1\n", card(network))
+pub(super) fn disable_gso_commands(network: usize) -> String {
+    format!("link set {} gso_max_segs 1\n", interface_name(network))
 }
 
 /// Returns the commands that set the MTU of a host's interface.
-pub(super) fn card_mtu_commands(network: usize, bytes: u32) -> String {
-    format!("link set {} mtu {bytes}\n", card(network))
+pub(super) fn interface_mtu_commands(network: usize, bytes: u32) -> String {
+    format!("link set {} mtu {bytes}\n", interface_name(network))
 }
 
 /// Returns the name of a host's interface on a network.
-fn card(network: usize) -> String {
+fn interface_name(network: usize) -> String {
     format!("eth{network}")
 }
 
@@ -188,6 +194,6 @@ fn mac(network: usize, host: usize) -> String {
     format!("02:77:00:{network:02x}:{high:02x}:{low:02x}")
 }
 
-fn line(commands: &mut String, command: std::fmt::Arguments<'_>) {
+fn push_line(commands: &mut String, command: std::fmt::Arguments<'_>) {
     writeln!(commands, "{command}").expect("text can be appended to");
 }

@@ -2,29 +2,29 @@
 //! bridge.
 //!
 //! A [`Lab`] has the hosts that its [`Layout`] specifies, each with a port on every network. The
-//! bridges live in a separate namespace, so a fault ([`Trouble`]) looks to the hosts as it would in
+//! bridges live in a separate namespace, so a fault ([`NetworkFault`]) looks to the hosts as it would in
 //! reality: packets silently disappear. [`Lab::agent`] creates an agent on a host. Tests reach it
 //! from outside, since Unix sockets belong to the file system.
 //!
 //! The namespaces are anonymous and held open only by this process. Labs therefore never collide,
 //! and the kernel removes them however the process ends.
 
+mod faults;
 mod layout;
 mod namespace;
-mod trouble;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+pub use faults::NetworkFault;
 pub use layout::{Families, Layout};
 pub use namespace::{LabError, Namespace};
-pub use trouble::Trouble;
 
 use crate::agent::Agent;
-use crate::patience::{POLL, SOON};
-use crate::skip::{require_programs, skipped};
+use crate::skip::{report_skip, require_programs};
+use crate::wait::{POLL, SOON};
 
 /// A set of hosts and networks. Dropping it removes them, except for namespaces in which agents
 /// still run.
@@ -36,7 +36,7 @@ pub struct Lab {
     hosts: Vec<Arc<Namespace>>,
     /// The host part of each host's addresses.
     numbers: Vec<u16>,
-    troubles: Vec<Trouble>,
+    faults: Vec<NetworkFault>,
 }
 
 impl Lab {
@@ -44,11 +44,11 @@ impl Lab {
     ///
     /// # Panics
     /// If namespaces are available but the setup fails.
-    pub fn built(layout: Layout) -> Option<Self> {
+    pub fn build_or_skip(layout: Layout) -> Option<Self> {
         match Self::build(layout) {
             Ok(lab) => Some(lab),
             Err(error @ LabError::Unavailable(_)) => {
-                skipped(&error.to_string());
+                report_skip(&error.to_string());
                 None
             }
             Err(error) => panic!("{error}"),
@@ -68,29 +68,29 @@ impl Lab {
         let hosts = (0..layout.hosts).map(|_| Namespace::new()).collect::<Result<Vec<_>, _>>()?;
         switch.ip(&layout.switch_commands(&hosts))?;
         let numbers = (0..layout.hosts).map(layout::first_number).collect();
-        let lab = Self { layout, switch, hosts, numbers, troubles: Vec::new() };
+        let lab = Self { layout, switch, hosts, numbers, faults: Vec::new() };
         for (host, namespace) in lab.hosts.iter().enumerate() {
             namespace.ip("link set lo up\n")?;
             namespace.ip(&lab.layout.host_commands(lab.numbers[host]))?;
         }
         for host in 0..layout.hosts {
-            lab.introduce(host)?;
+            lab.add_static_neighbours(host)?;
         }
-        lab.wait_for_cables()?;
+        lab.wait_for_links()?;
         Ok(lab)
     }
 
     /// Adds static neighbour entries on `host`, if the lab is too large for neighbour discovery.
-    fn introduce(&self, host: usize) -> Result<(), LabError> {
+    fn add_static_neighbours(&self, host: usize) -> Result<(), LabError> {
         let others = self.numbers.iter().enumerate().filter(|(other, _)| *other != host);
         let commands = others.map(|(other, number)| self.layout.neighbour_commands(other, *number));
         self.hosts[host].ip(&commands.collect::<String>())
     }
 
     /// Waits until all links are up. Packets sent earlier would be lost.
-    fn wait_for_cables(&self) -> Result<(), LabError> {
+    fn wait_for_links(&self) -> Result<(), LabError> {
         let deadline = Instant::now() + SOON;
-        while self.switch.cards_up()? < self.layout.hosts * self.layout.networks {
+        while self.switch.links_up()? < self.layout.hosts * self.layout.networks {
             if Instant::now() > deadline {
                 return Err(LabError::Failed(format!("cables were not up within {SOON:?}")));
             }
@@ -121,21 +121,21 @@ impl Lab {
     }
 
     /// Injects a fault, in addition to the active ones.
-    pub fn trouble(&mut self, trouble: Trouble) {
-        self.troubles.push(trouble);
-        self.apply();
+    pub fn inject(&mut self, fault: NetworkFault) {
+        self.faults.push(fault);
+        self.apply_faults();
     }
 
     /// Partitions the network, so that hosts on different sides cannot reach each other. A host on
     /// no side reaches all others.
     pub fn partition(&mut self, sides: &[&[usize]]) {
-        self.trouble(Trouble::Split(sides.iter().map(|side| side.to_vec()).collect()));
+        self.inject(NetworkFault::Partition(sides.iter().map(|side| side.to_vec()).collect()));
     }
 
-    /// Clears all faults from [`Lab::trouble`] and [`Lab::partition`]. Cut links stay down.
+    /// Clears all faults from [`Lab::inject`] and [`Lab::partition`]. Cut links stay down.
     pub fn heal(&mut self) {
-        self.troubles.clear();
-        self.apply();
+        self.faults.clear();
+        self.apply_faults();
     }
 
     /// Takes a host's link to a network down.
@@ -150,10 +150,10 @@ impl Lab {
 
     /// Creates an MTU black hole: IP packets to and from `host` that are larger than `bytes` are
     /// dropped silently, without an ICMP error.
-    pub fn narrow(&self, host: usize, network: usize, bytes: u32) {
+    pub fn set_path_mtu(&self, host: usize, network: usize, bytes: u32) {
         // Disable GSO, or a batch of packets would pass as one, whatever its size.
         for namespace in &self.hosts {
-            let done = namespace.ip(&layout::unbatched_commands(network));
+            let done = namespace.ip(&layout::disable_gso_commands(network));
             done.expect("a card sends packet by packet");
         }
         let port = layout::port(network, host);
@@ -161,10 +161,10 @@ impl Lab {
         done.expect("a port takes an MTU");
     }
 
-    /// Sets the MTU of the host's own interface. Unlike with [`Lab::narrow`], a program that sends
+    /// Sets the MTU of the host's own interface. Unlike with [`Lab::set_path_mtu`], a program that sends
     /// a larger packet gets an error.
-    pub fn narrow_card(&self, host: usize, network: usize, bytes: u32) {
-        let done = self.hosts[host].ip(&layout::card_mtu_commands(network, bytes));
+    pub fn set_interface_mtu(&self, host: usize, network: usize, bytes: u32) {
+        let done = self.hosts[host].ip(&layout::interface_mtu_commands(network, bytes));
         done.expect("a card takes an MTU");
     }
 
@@ -177,7 +177,7 @@ impl Lab {
         self.numbers[host] = number;
         let done = self.hosts[host].ip(&self.layout.renumber_commands(number));
         done.expect("a host takes other addresses");
-        let done = (0..self.hosts.len()).try_for_each(|host| self.introduce(host));
+        let done = (0..self.hosts.len()).try_for_each(|host| self.add_static_neighbours(host));
         done.expect("hosts accept neighbour entries");
     }
 
@@ -187,8 +187,8 @@ impl Lab {
         done.expect("a port goes up and down");
     }
 
-    fn apply(&self) {
-        let rules = trouble::rules(&self.troubles, self.layout.networks);
+    fn apply_faults(&self) {
+        let rules = faults::nft_script(&self.faults, self.layout.networks);
         self.switch.nft(&rules).expect("the bridges take rules");
     }
 }

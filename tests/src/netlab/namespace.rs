@@ -45,13 +45,14 @@ impl Namespace {
     /// [`LabError::Unavailable`], usually because the caller is not root.
     pub fn new() -> Result<Arc<Self>, LabError> {
         // Unshare on a separate thread, so that the rest of the process keeps its namespace.
-        let made = thread::spawn(Self::of_this_thread).join().expect("the thread does not panic");
+        let made =
+            thread::spawn(Self::unshare_current_thread).join().expect("the thread does not panic");
         let unavailable = |error| LabError::Unavailable(format!("{error} (root is needed)"));
         made.map(|file| Arc::new(Self(file))).map_err(unavailable)
     }
 
     #[allow(unsafe_code)]
-    fn of_this_thread() -> io::Result<File> {
+    fn unshare_current_thread() -> io::Result<File> {
         // SAFETY: only unsharing the file descriptor table is unsafe for a single thread. The
         // network namespace is per thread, and this thread exits afterwards.
         unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
@@ -62,7 +63,7 @@ impl Namespace {
     #[allow(unsafe_code)]
     pub fn enter(self: &Arc<Self>, command: &mut Command) {
         let namespace = self.clone();
-        let move_in = move || Ok(namespace.move_in()?);
+        let move_in = move || Ok(namespace.setns()?);
         // SAFETY: between fork and exec only async-signal-safe functions may run; this is one
         // system call on a file that the closure keeps open.
         unsafe { command.pre_exec(move_in) };
@@ -74,7 +75,7 @@ impl Namespace {
     /// # Panics
     /// If a path contains a NUL byte.
     #[allow(unsafe_code)]
-    pub fn show(command: &mut Command, path: &Path, seen_as: &Path) {
+    pub fn bind_mount(command: &mut Command, path: &Path, seen_as: &Path) {
         let [path, seen_as] = [path, seen_as]
             .map(|path| CString::new(path.as_os_str().as_bytes()).expect("a path of a test"));
         let show = move || {
@@ -92,10 +93,10 @@ impl Namespace {
 
     /// Runs a closure in this namespace, on a separate thread. Sockets that it opens stay in the
     /// namespace.
-    pub fn within<T: Send>(&self, run: impl FnOnce() -> T + Send) -> T {
+    pub fn run_inside<T: Send>(&self, run: impl FnOnce() -> T + Send) -> T {
         thread::scope(|scope| {
             let inside = scope.spawn(|| {
-                self.move_in().expect("a thread can move into a namespace that this process made");
+                self.setns().expect("a thread can move into a namespace that this process made");
                 run()
             });
             inside.join().expect("what runs inside does not panic")
@@ -114,7 +115,7 @@ impl Namespace {
     ///
     /// # Errors
     /// As [`Namespace::ip`].
-    pub(super) fn cards_up(self: &Arc<Self>) -> Result<usize, LabError> {
+    pub(super) fn links_up(self: &Arc<Self>) -> Result<usize, LabError> {
         let cards = self.run("ip", &["-oneline", "link", "show", "type", "veth", "up"], "")?;
         Ok(cards.lines().filter(|card| card.contains(" state UP ")).count())
     }
@@ -132,7 +133,7 @@ impl Namespace {
         format!("/proc/{}/fd/{}", process::id(), self.0.as_raw_fd())
     }
 
-    fn move_in(&self) -> rustix::io::Result<()> {
+    fn setns(&self) -> rustix::io::Result<()> {
         move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
 use peerage_proto::replica::{
-    Dot, Floor, Limits, Replica, SignedChange, StoreOp, Tally, Vector, Writer,
+    Dot, GcWatermark, Limits, Replica, SignedChange, SignedHead, StoreOp, VersionVector, Writer,
 };
 use peerage_proto::time::Now;
 
@@ -17,12 +17,12 @@ use peerage_proto::time::Now;
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     changes: BTreeMap<Dot, Arc<[u8]>>,
-    seen: Vector,
-    tallies: BTreeMap<Writer, Tally>,
-    floor: Floor,
-    covered: Vector,
+    seen: VersionVector,
+    signed_heads: BTreeMap<Writer, SignedHead>,
+    watermark: GcWatermark,
+    covered: VersionVector,
     /// Changes above a sequence gap that were stored when their writers were closed.
-    scattered_once: BTreeSet<Dot>,
+    closed_above_gaps: BTreeSet<Dot>,
     commits: u64,
     removed: BTreeSet<NodeId>,
     /// Whether the node has joined. Stored separately from the replica.
@@ -36,33 +36,33 @@ impl Disk {
         for op in ops {
             match op {
                 StoreOp::Put(change) => {
-                    self.removed.extend(removed_by(change));
+                    self.removed.extend(removed_node(change));
                     self.changes.insert(change.dot, change.bytes());
-                    self.cover(Dot { writer: change.dot.writer, seq: 0 });
+                    self.extend_covered(Dot { writer: change.dot.writer, seq: 0 });
                 }
                 StoreOp::Forget(dot) => {
                     self.changes.remove(dot);
                 }
                 StoreOp::Seen(writer, seq) => {
                     self.seen.raise(*writer, *seq);
-                    self.cover(Dot { writer: *writer, seq: *seq });
+                    self.extend_covered(Dot { writer: *writer, seq: *seq });
                 }
                 StoreOp::Tally(tally) => {
-                    self.tallies.insert(tally.dot.writer, Tally::clone(tally));
+                    self.signed_heads.insert(tally.dot.writer, SignedHead::clone(tally));
                 }
                 StoreOp::Cut(agreed) => {
                     for closing in &agreed.cut.closes {
                         let dot = |seq: &u64| Dot { writer: closing.writer, seq: *seq };
-                        self.scattered_once.extend(closing.beyond.iter().map(dot));
+                        self.closed_above_gaps.extend(closing.beyond.iter().map(dot));
                     }
-                    self.floor.add(agreed);
+                    self.watermark.add(agreed);
                 }
-                StoreOp::Floor(floor) => self.floor = (**floor).clone(),
+                StoreOp::Floor(floor) => self.watermark = (**floor).clone(),
             }
         }
     }
 
-    fn cover(&mut self, upto: Dot) {
+    fn extend_covered(&mut self, upto: Dot) {
         let mut seq = self.covered.seen(&upto.writer).max(upto.seq);
         while self.changes.contains_key(&Dot { writer: upto.writer, seq: seq + 1 }) {
             seq += 1;
@@ -71,22 +71,22 @@ impl Disk {
     }
 
     /// Returns whether a change is stored, or was superseded by a stored change.
-    pub fn holds(&self, dot: &Dot) -> bool {
+    pub fn contains(&self, dot: &Dot) -> bool {
         self.covered.covers(dot)
             || self.changes.contains_key(dot)
-            || self.scattered_once.contains(dot)
+            || self.closed_above_gaps.contains(dot)
     }
 
     /// Returns whether a change's writer is closed. After a resync the disk no longer records which
     /// changes such a writer made.
     pub fn has_closed(&self, dot: &Dot) -> bool {
-        self.floor.has_closed(&dot.writer)
+        self.watermark.has_closed(&dot.writer)
     }
 
     /// Returns the total stored size, in bytes.
     pub fn bytes(&self) -> usize {
         let changes: usize = self.changes.values().map(|bytes| bytes.len()).sum();
-        changes + self.floor.encode().len()
+        changes + self.watermark.encode().len()
     }
 
     /// Returns the number of commits applied.
@@ -95,12 +95,12 @@ impl Disk {
     }
 
     /// Returns, for each writer, the sequence number up to which there is no gap.
-    pub fn covered(&self) -> &Vector {
+    pub fn covered(&self) -> &VersionVector {
         &self.covered
     }
 
     /// Returns the stored changes above [`Disk::covered`], in order.
-    pub fn scattered(&self) -> impl Iterator<Item = &Dot> {
+    pub fn above_gaps(&self) -> impl Iterator<Item = &Dot> {
         self.changes.keys().filter(|dot| !self.covered.covers(dot))
     }
 
@@ -112,17 +112,19 @@ impl Disk {
     /// Recovers a replica from this disk.
     pub fn load(&self, dc: DataCenterId, key: Keypair, limits: Limits, now: Now) -> Replica {
         let changes = self.changes.values().map(|bytes| {
-            SignedChange::trust(bytes.clone()).expect("what was stored was verified before")
+            SignedChange::decode_trusted(bytes.clone())
+                .expect("what was stored was verified before")
         });
-        let open = self.seen.iter().filter(|(writer, _)| !self.floor.has_closed(writer));
-        let seen = Vector::from(open.map(|(writer, seq)| (*writer, *seq)).collect::<Vec<_>>());
-        Replica::load(dc, key, limits, changes, seen, self.floor.clone(), now)
-            .with_tallies(self.tallies.values().cloned())
+        let open = self.seen.iter().filter(|(writer, _)| !self.watermark.has_closed(writer));
+        let seen =
+            VersionVector::from(open.map(|(writer, seq)| (*writer, *seq)).collect::<Vec<_>>());
+        Replica::load(dc, key, limits, changes, seen, self.watermark.clone(), now)
+            .with_signed_heads(self.signed_heads.values().cloned())
     }
 }
 
 /// Returns the node that a change removes, if any.
-fn removed_by(change: &SignedChange) -> Option<NodeId> {
+fn removed_node(change: &SignedChange) -> Option<NodeId> {
     let id = change.path.as_str().strip_prefix("@member/")?.parse().ok()?;
     change.set.contains_key("removed").then_some(id)
 }

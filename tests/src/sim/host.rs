@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
-use peerage_proto::replica::sync::{Have, Seen};
-use peerage_proto::replica::{Dot, Limits, Replica, Vector};
-use peerage_proto::roster::Standing;
+use peerage_proto::replica::sync::{ProvenVector, SyncSummary};
+use peerage_proto::replica::{Dot, Limits, Replica, VersionVector};
+use peerage_proto::roster::MembershipState;
 use peerage_proto::time::Now;
 
 use super::disk::Disk;
-use super::flaw::Flaw;
+use super::injected_bugs::InjectedBug;
+use super::invariant::{Invariant, InvariantViolation, ensure};
 use super::network::{Body, Part};
 use super::process::{Effect, Process};
-use super::promise::{Broken, Promise, hold};
 
 /// Start time of every simulation, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -26,9 +26,9 @@ pub static DATACENTER: LazyLock<DataCenterId> =
 
 /// The lifecycle state of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum HostState {
     /// The host exists; its agent may or may not be running.
-    There,
+    Present,
     /// The agent left the cluster voluntarily.
     Left,
     /// The host and its disk were destroyed.
@@ -37,11 +37,11 @@ pub enum Fate {
 
 /// The state that a host must not lose unless its disk is rolled back.
 #[derive(Debug, Clone, Default)]
-struct Held {
+struct DurableBaseline {
     /// How many commits had been applied to the disk.
     commits: u64,
-    covered: Vector,
-    scattered: BTreeSet<Dot>,
+    covered: VersionVector,
+    above_gaps: BTreeSet<Dot>,
     removed: BTreeSet<NodeId>,
 }
 
@@ -52,19 +52,19 @@ pub struct Host {
     /// The durable state.
     pub disk: Disk,
     /// Snapshots of the disk, oldest first.
-    pub images: Vec<Disk>,
+    pub snapshots: Vec<Disk>,
     /// Clock offset in milliseconds; positive is ahead.
     pub skew_ms: i64,
     /// The agent, if it runs.
     pub process: Option<Process>,
     /// The lifecycle state.
-    pub fate: Fate,
+    pub state: HostState,
     /// Whether the next commit fails.
     pub disk_fails: bool,
     runs: u64,
-    held: Held,
+    baseline: DurableBaseline,
     /// The removals that the running process knows of, stored or not.
-    heard_removed: BTreeSet<NodeId>,
+    known_removed: BTreeSet<NodeId>,
 }
 
 impl Host {
@@ -74,14 +74,14 @@ impl Host {
         Self {
             key: Keypair::from_seed([byte; 32]),
             disk: Disk::default(),
-            images: Vec::new(),
+            snapshots: Vec::new(),
             skew_ms: 0,
             process: None,
-            fate: Fate::There,
+            state: HostState::Present,
             disk_fails: false,
             runs: 0,
-            held: Held::default(),
-            heard_removed: BTreeSet::new(),
+            baseline: DurableBaseline::default(),
+            known_removed: BTreeSet::new(),
         }
     }
 
@@ -99,20 +99,26 @@ impl Host {
     }
 
     /// Starts the agent from the state on disk.
-    pub fn start(&mut self, time_ms: u64, incarnation: u64, limits: Limits, flaw: Option<Flaw>) {
+    pub fn start(
+        &mut self,
+        time_ms: u64,
+        incarnation: u64,
+        limits: Limits,
+        bug: Option<InjectedBug>,
+    ) {
         let now = self.now(time_ms);
         let replica = self.disk.load(*DATACENTER, self.key.clone(), limits, now);
         self.runs += 1;
-        self.heard_removed.clear();
-        self.process = Some(Process::new(self.runs, incarnation, replica, self.disk.joined, flaw));
+        self.known_removed.clear();
+        self.process = Some(Process::new(self.runs, incarnation, replica, self.disk.joined, bug));
     }
 
     /// Handles a failed commit: the agent reloads from disk and continues under a new incarnation.
     pub fn fail_commit(&mut self, time_ms: u64, incarnation: u64, limits: Limits) {
         let stored = self.stored_replica(time_ms, limits);
-        self.heard_removed.clear();
+        self.known_removed.clear();
         if let Some(process) = &mut self.process {
-            process.failed(stored, incarnation);
+            process.on_store_failed(stored, incarnation);
         }
     }
 
@@ -120,7 +126,7 @@ impl Host {
     /// be there.
     pub fn roll_back(&mut self, image: Disk) {
         self.disk = image;
-        self.held = Held::default();
+        self.baseline = DurableBaseline::default();
     }
 
     /// Returns the agent if it is running, has joined, and does not know that it was removed.
@@ -134,48 +140,48 @@ impl Host {
     }
 
     /// Checks that nothing durable was lost since the last call, and records the current state.
-    pub fn check_kept(&mut self) -> Result<(), Broken> {
-        if self.disk.commits() != self.held.commits {
+    pub fn check_nothing_lost(&mut self) -> Result<(), InvariantViolation> {
+        if self.disk.commits() != self.baseline.commits {
             self.check_disk()?;
         }
         let disk = &self.disk;
         if let Some(process) = &self.process {
             let durable = process.replica().durable_vector();
-            hold(Promise::CommitBeforeSpeech, disk.covered().dominates(durable), || {
+            ensure(Invariant::CommitBeforeSend, disk.covered().dominates(durable), || {
                 format!("{durable:?} is called durable; the disk holds {:?}", disk.covered())
             })?;
             let is_out = |id: &NodeId| {
                 let member = process.roster().member(id);
-                member.is_some_and(|m| matches!(m.standing, Standing::Removed(_)))
+                member.is_some_and(|m| matches!(m.standing, MembershipState::Removed(_)))
             };
-            let heard = disk.removed().iter().chain(&self.heard_removed);
+            let heard = disk.removed().iter().chain(&self.known_removed);
             let back = heard.copied().find(|id| !is_out(id));
-            hold(Promise::RemovedStaysRemoved, back.is_none(), || {
+            ensure(Invariant::RemovedStaysRemoved, back.is_none(), || {
                 format!("{back:?} was removed, and is back in the roster")
             })?;
             let out = process.roster().all().map(|m| m.id).filter(is_out);
-            self.heard_removed.extend(out.collect::<Vec<_>>());
+            self.known_removed.extend(out.collect::<Vec<_>>());
         }
         Ok(())
     }
 
     /// Checks that after a commit the disk still holds all that it held before.
-    fn check_disk(&mut self) -> Result<(), Broken> {
-        let (disk, held) = (&self.disk, &self.held);
+    fn check_disk(&mut self) -> Result<(), InvariantViolation> {
+        let (disk, held) = (&self.disk, &self.baseline);
         let covered = disk.covered().dominates(&held.covered);
         // A superseded change of a closed writer may be garbage-collected even above a gap.
-        let holds = |dot: &Dot| disk.holds(dot) || disk.has_closed(dot);
-        let kept = covered && held.scattered.iter().all(holds);
-        hold(Promise::AcknowledgedMeansKept, kept, || {
+        let holds = |dot: &Dot| disk.contains(dot) || disk.has_closed(dot);
+        let kept = covered && held.above_gaps.iter().all(holds);
+        ensure(Invariant::AcknowledgedMeansKept, kept, || {
             format!("the disk held {:?}, now only {:?}", held.covered, disk.covered())
         })?;
-        hold(Promise::RemovedStaysRemoved, disk.removed().is_superset(&held.removed), || {
+        ensure(Invariant::RemovedStaysRemoved, disk.removed().is_superset(&held.removed), || {
             format!("the disk forgot a removal: {:?} of {:?}", disk.removed(), held.removed)
         })?;
-        self.held = Held {
+        self.baseline = DurableBaseline {
             commits: disk.commits(),
             covered: disk.covered().clone(),
-            scattered: disk.scattered().copied().collect(),
+            above_gaps: disk.above_gaps().copied().collect(),
             removed: disk.removed().clone(),
         };
         Ok(())
@@ -183,41 +189,41 @@ impl Host {
 
     /// Checks that everything an effect reveals is on disk. The admissions that vouch for the agent
     /// are exempt, because other nodes wrote and stored them.
-    pub fn check_speech(&self, effect: &Effect) -> Result<(), Broken> {
+    pub fn check_effect_is_durable(&self, effect: &Effect) -> Result<(), InvariantViolation> {
         let missing = match effect {
-            Effect::Acknowledge(dot) if !self.disk.holds(dot) => {
-                return Err(Broken {
-                    promise: Promise::AcknowledgedMeansKept,
+            Effect::Acknowledge(dot) if !self.disk.contains(dot) => {
+                return Err(InvariantViolation {
+                    invariant: Invariant::AcknowledgedMeansKept,
                     found: format!("the write {dot:?} has returned and is not on the disk"),
                 });
             }
             Effect::Show(dots) => {
-                let missing = dots.iter().find(|dot| !self.disk.holds(dot));
+                let missing = dots.iter().find(|dot| !self.disk.contains(dot));
                 missing.map(|dot| format!("what the write {dot:?} says"))
             }
-            Effect::LetIn(node) => {
-                let known = self.disk.removed().contains(node) || self.heard_removed.contains(node);
-                return hold(Promise::RemovedStaysRemoved, !known, || {
+            Effect::Admit(node) => {
+                let known = self.disk.removed().contains(node) || self.known_removed.contains(node);
+                return ensure(Invariant::RemovedStaysRemoved, !known, || {
                     format!("{node:?} was admitted although its removal is known")
                 });
             }
             Effect::Send { body: Body::Push(change, _) | Body::Refusal(change), .. } => {
-                (!self.disk.holds(&change.dot)).then(|| format!("the change {change:?}"))
+                (!self.disk.contains(&change.dot)).then(|| format!("the change {change:?}"))
             }
             Effect::Send { body: Body::Part { part, .. }, .. } => match part {
-                Part::Cuts(_) | Part::Floor(_) => None,
-                Part::Open(Have { vector, .. }) | Part::End(Seen { vector, .. }) => {
+                Part::GcCertificates(_) | Part::Watermark(_) => None,
+                Part::Open(SyncSummary { vector, .. }) | Part::End(ProvenVector { vector, .. }) => {
                     let stored = self.disk.covered().dominates(vector);
                     (!stored).then(|| format!("the vector {vector:?}"))
                 }
                 Part::Changes(changes) => {
-                    let missing = changes.iter().find(|change| !self.disk.holds(&change.dot));
+                    let missing = changes.iter().find(|change| !self.disk.contains(&change.dot));
                     missing.map(|change| format!("the change {change:?}"))
                 }
             },
             _ => None,
         };
-        hold(Promise::CommitBeforeSpeech, missing.is_none(), || {
+        ensure(Invariant::CommitBeforeSend, missing.is_none(), || {
             format!("{} was revealed but is not on the disk", missing.unwrap_or_default())
         })
     }

@@ -37,7 +37,7 @@ impl Ledger {
     }
 
     /// Records a change. Returns the earlier change with the same dot, if there is one.
-    pub fn enter(
+    pub fn record(
         &mut self,
         change: SignedChange,
         writer: HostId,

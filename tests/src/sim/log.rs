@@ -20,7 +20,7 @@ impl EventLog {
     }
 
     /// Appends an event.
-    pub fn note(&mut self, time_ms: u64, event: fmt::Arguments<'_>) {
+    pub fn record(&mut self, time_ms: u64, event: fmt::Arguments<'_>) {
         let line = format!("{time_ms:>6} ms  {event}");
         for byte in line.bytes() {
             self.digest = (self.digest ^ u64::from(byte)).wrapping_mul(FNV.1);

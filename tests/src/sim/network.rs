@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use peerage_proto::replica::sync::{CutAnswer, CutQuestion, Have, Seen};
-use peerage_proto::replica::{Agreed, Floor, SignedChange};
+use peerage_proto::replica::sync::{GcRequest, GcResponse, ProvenVector, SyncSummary};
+use peerage_proto::replica::{GcCertificate, GcWatermark, SignedChange};
 
-use super::dice::Dice;
+use super::rng::SimRng;
 
 /// Maximum normal delay of a message, in milliseconds.
-const CALM_DELAY_MS_MAX: u64 = 3;
+const NORMAL_DELAY_MS_MAX: u64 = 3;
 
 /// Maximum delay of a message that is held back for reordering, in milliseconds.
-const HELD_BACK_MS_MAX: u64 = 400;
+const REORDER_DELAY_MS_MAX: u64 = 400;
 
 /// The index of a host in the simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,9 +44,9 @@ pub enum Body {
     /// A change that the sender has just stored, with the ID of the sender's GC watermark.
     Push(SignedChange, u64),
     /// A request in a GC round.
-    Ask(CutQuestion),
+    GcRequest(GcRequest),
     /// The response in the GC round with this ID.
-    Answer(u64, CutAnswer),
+    GcResponse(u64, GcResponse),
     /// One part of an anti-entropy session. Parts are ordered as on a stream, and a session ends
     /// when either process does.
     Part {
@@ -71,15 +71,15 @@ pub enum Body {
 #[derive(Debug, Clone)]
 pub enum Part {
     /// A summary of the sender's state.
-    Open(Have),
+    Open(SyncSummary),
     /// The sender's latest GC certificates.
-    Cuts(Vec<Agreed>),
+    GcCertificates(Vec<GcCertificate>),
     /// The sender's GC watermark, for a node that resyncs.
-    Floor(Floor),
+    Watermark(GcWatermark),
     /// Changes that the receiver lacks.
     Changes(Vec<SignedChange>),
     /// The version vector that the receiver has reached once it has stored the changes.
-    End(Seen),
+    End(ProvenVector),
 }
 
 impl fmt::Display for Message {
@@ -87,19 +87,21 @@ impl fmt::Display for Message {
         write!(f, "{}->{} ", self.from, self.to)?;
         match &self.body {
             Body::Push(change, _) => write!(f, "push {:?}", change.dot),
-            Body::Ask(CutQuestion::Agree(cut)) => write!(f, "asks about {:016x}", cut.id()),
-            Body::Ask(CutQuestion::Add(agreed)) => {
+            Body::GcRequest(GcRequest::Agree(cut)) => write!(f, "asks about {:016x}", cut.id()),
+            Body::GcRequest(GcRequest::Add(agreed)) => {
                 write!(f, "all agreed to {:016x}", agreed.cut.id())
             }
-            Body::Ask(CutQuestion::Stand(floor)) => write!(f, "asks about the floor {floor:016x}"),
-            Body::Answer(cut, answer) => write!(f, "about {cut:016x}: {answer:?}"),
+            Body::GcRequest(GcRequest::Stand(floor)) => {
+                write!(f, "asks about the floor {floor:016x}")
+            }
+            Body::GcResponse(cut, answer) => write!(f, "about {cut:016x}: {answer:?}"),
             Body::Refusal(_) => write!(f, "refusal"),
             Body::Part { session, index, part, .. } => match part {
                 Part::Open(_) => write!(f, "session {session} part {index}: open"),
-                Part::Cuts(cuts) => {
+                Part::GcCertificates(cuts) => {
                     write!(f, "session {session} part {index}: {} cuts", cuts.len())
                 }
-                Part::Floor(_) => write!(f, "session {session} part {index}: floor"),
+                Part::Watermark(_) => write!(f, "session {session} part {index}: floor"),
                 Part::Changes(c) => {
                     write!(f, "session {session} part {index}: {} changes", c.len())
                 }
@@ -115,19 +117,19 @@ pub struct Network {
     cut: BTreeSet<(HostId, HostId)>,
     /// Probabilities of loss, duplication and reordering, in percent.
     loss: u64,
-    doubling: u64,
-    holding_back: u64,
+    duplication: u64,
+    reordering: u64,
     /// Arrival time of the latest part, by session and sender.
     last_parts: BTreeMap<(u64, HostId), u64>,
 }
 
 impl Network {
     /// Creates a network with randomly chosen fault rates.
-    pub fn bad(dice: &mut Dice) -> Self {
+    pub fn random_faulty(rng: &mut SimRng) -> Self {
         Self {
-            loss: *dice.pick(&[0, 2, 10, 25]).expect("there are four"),
-            doubling: *dice.pick(&[0, 5, 20]).expect("there are three"),
-            holding_back: *dice.pick(&[0, 5, 20]).expect("there are three"),
+            loss: *rng.pick(&[0, 2, 10, 25]).expect("there are four"),
+            duplication: *rng.pick(&[0, 5, 20]).expect("there are three"),
+            reordering: *rng.pick(&[0, 5, 20]).expect("there are three"),
             ..Self::default()
         }
     }
@@ -149,14 +151,14 @@ impl Network {
 
     /// Returns the arrival time of each copy of a message sent now, or nothing if it is lost.
     /// Session parts stay in order, as on a stream; a lost part leaves a gap that ends the session.
-    pub fn arrivals(&mut self, dice: &mut Dice, now_ms: u64, message: &Message) -> Vec<u64> {
-        if self.is_cut(message.from, message.to) || dice.chance(self.loss) {
+    pub fn arrival_times(&mut self, rng: &mut SimRng, now_ms: u64, message: &Message) -> Vec<u64> {
+        if self.is_cut(message.from, message.to) || rng.chance(self.loss) {
             return Vec::new();
         }
-        let copies = if dice.chance(self.doubling) { 2 } else { 1 };
-        let mut arrival = || match dice.chance(self.holding_back) {
-            true => now_ms + dice.between(1, HELD_BACK_MS_MAX),
-            false => now_ms + dice.between(1, CALM_DELAY_MS_MAX),
+        let copies = if rng.chance(self.duplication) { 2 } else { 1 };
+        let mut arrival = || match rng.chance(self.reordering) {
+            true => now_ms + rng.between(1, REORDER_DELAY_MS_MAX),
+            false => now_ms + rng.between(1, NORMAL_DELAY_MS_MAX),
         };
         let mut arrivals: Vec<u64> = (0..copies).map(|_| arrival()).collect();
         if let Body::Part { session, .. } = message.body {

@@ -18,19 +18,19 @@ type Side = (Stamp, Option<Value>);
 
 /// The user-visible state of one document.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Shown {
+pub struct VisibleDocument {
     /// The visible fields, each with the stamp of the change that set it.
     pub fields: BTreeMap<Field, (Stamp, Value)>,
     /// The conflicts: the winner and the losers, latest first.
     pub conflicts: BTreeMap<Field, (Side, Vec<Side>)>,
 }
 
-impl Shown {
+impl VisibleDocument {
     /// Extracts the visible state from a replica's document.
     pub fn of(document: &Document) -> Self {
         let fields = document.fields().map(|(f, v, c)| (f.clone(), (c.stamp(), v.clone())));
         let conflicts = document.conflicts().into_iter().map(|conflict| {
-            let side = |side: &replica::Side| (side.change.stamp(), side.value.clone());
+            let side = |side: &replica::ConflictSide| (side.change.stamp(), side.value.clone());
             let losers = conflict.losers.iter().map(side).collect();
             (conflict.field, (side(&conflict.winner), losers))
         });
@@ -51,48 +51,57 @@ impl Shown {
             if path.is_reserved()
                 && ["removed", "revoked", "admitted", "again"].contains(&field.as_str())
             {
-                let said = changes.iter().filter(|e| e.change.set.contains_key(field));
-                if let Some(first) = said.min_by_key(|e| e.change.stamp()) {
+                let setters = changes.iter().filter(|e| e.change.set.contains_key(field));
+                if let Some(first) = setters.min_by_key(|e| e.change.stamp()) {
                     let value = first.change.set[field].clone();
                     shown.fields.insert(field.clone(), (first.change.stamp(), value));
                 }
             } else {
-                shown.settle(field, &changes, &written);
+                shown.resolve_field(field, &changes, &written);
             }
         }
         shown
     }
 
-    fn settle(&mut self, field: &Field, changes: &[&Entry], written: &BTreeMap<Dot, &Entry>) {
+    fn resolve_field(
+        &mut self,
+        field: &Field,
+        changes: &[&Entry],
+        written: &BTreeMap<Dot, &Entry>,
+    ) {
         let touches =
             |e: &Entry| e.change.set.contains_key(field) || e.change.unset.contains(field);
         let of_field = |e: &Entry| touches(e) || e.change.remove;
-        let knows_of_field = |o: &Entry, dot| of_field(o) && knew(o, dot, written, &of_field);
+        let knows_of_field =
+            |o: &Entry, dot| of_field(o) && causally_follows(o, dot, written, &of_field);
         let side = |e: &Entry| (e.change.stamp(), e.change.set.get(field).cloned());
         let removal = |e: &Entry| (e.change.stamp(), None);
 
-        let standing = changes
+        let live = changes
             .iter()
             .filter(|e| touches(e))
             .filter(|e| !changes.iter().any(|o| knows_of_field(o, &e.change.dot)));
-        let last = standing.clone().max_by_key(|e| e.change.stamp());
-        let mut standing: Vec<Side> = standing.map(|e| side(e)).collect();
-        standing.sort_by_key(|(stamp, _)| std::cmp::Reverse(*stamp));
-        let (Some(latest), Some(last)) = (standing.first().cloned(), last) else { return };
+        let last = live.clone().max_by_key(|e| e.change.stamp());
+        let mut live: Vec<Side> = live.map(|e| side(e)).collect();
+        live.sort_by_key(|(stamp, _)| std::cmp::Reverse(*stamp));
+        let (Some(latest), Some(last)) = (live.first().cloned(), last) else { return };
 
         let removals = changes.iter().filter(|e| e.change.remove);
-        let unknown = removals.clone().filter(|r| !knew(last, &r.change.dot, written, &|_| true));
+        let unknown =
+            removals.clone().filter(|r| !causally_follows(last, &r.change.dot, written, &|_| true));
         let last_removal = unknown.map(|e| removal(e)).max_by_key(|(stamp, _)| *stamp);
         let unheeded = removals
-            .filter(|r| !changes.iter().any(|o| knew(o, &r.change.dot, written, &|_| true)))
+            .filter(|r| {
+                !changes.iter().any(|o| causally_follows(o, &r.change.dot, written, &|_| true))
+            })
             .map(|e| removal(e));
 
         let (winner, losers) = match last_removal {
-            Some(last) if last.0 > latest.0 => (last, standing),
+            Some(last) if last.0 > latest.0 => (last, live),
             _ => {
                 let mut unheeded: Vec<Side> = unheeded.collect();
                 unheeded.sort_by_key(|(stamp, _)| std::cmp::Reverse(*stamp));
-                (latest, standing.into_iter().skip(1).chain(unheeded).collect())
+                (latest, live.into_iter().skip(1).chain(unheeded).collect())
             }
         };
         if let (stamp, Some(value)) = &winner {
@@ -107,19 +116,19 @@ impl Shown {
 
 /// Returns whether `change` causally follows `dot`, directly or through intermediate changes that
 /// `passes` accepts.
-fn knew(
+fn causally_follows(
     change: &Entry,
     dot: &Dot,
     written: &BTreeMap<Dot, &Entry>,
     passes: &impl Fn(&Entry) -> bool,
 ) -> bool {
-    let (mut asked, mut reached) = (vec![change], BTreeSet::new());
-    while let Some(next) = asked.pop() {
+    let (mut stack, mut reached) = (vec![change], BTreeSet::new());
+    while let Some(next) = stack.pop() {
         if next.knew.contains(dot) {
             return true;
         }
         let between = next.knew.iter().filter(|between| reached.insert(**between));
-        asked.extend(between.filter_map(|between| written.get(between)).filter(|e| passes(e)));
+        stack.extend(between.filter_map(|between| written.get(between)).filter(|e| passes(e)));
     }
     false
 }

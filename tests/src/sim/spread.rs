@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
-use peerage_proto::overlay::{KEPT_MAX, Kept, Overlay, Presence, Ring};
-use peerage_proto::replica::sync::{PushFrame, chunks, targets, verified};
+use peerage_proto::overlay::{ACTIVE_VIEW_MAX, ActiveView, Overlay, Presence, Ring};
+use peerage_proto::replica::sync::{PushFrame, chunks, push_targets, verify_changes};
 use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
 use peerage_proto::time::Now;
 use rand::rngs::StdRng;
@@ -39,7 +39,7 @@ pub enum Loss {
 
 impl Loss {
     /// Returns the delay of a frame, or `None` if it is lost.
-    fn hop(self, rng: &mut StdRng) -> Option<Duration> {
+    fn hop_delay(self, rng: &mut StdRng) -> Option<Duration> {
         let resent = match self {
             Self::Packets(share) => (0..10).take_while(|_| rng.random_bool(share)).count(),
             Self::Frames(share) if rng.random_bool(share) => return None,
@@ -51,7 +51,7 @@ impl Loss {
 
 /// The result of propagating one write.
 #[derive(Debug, Clone, Copy)]
-pub struct Spread {
+pub struct SpreadResult {
     /// Number of nodes that the push reached, including the writer.
     pub pushed_to: usize,
     /// Number of frames sent.
@@ -61,14 +61,14 @@ pub struct Spread {
 }
 
 /// Returns a node's active view when all members are alive.
-pub fn kept_at_rest(me: NodeId, ring: &Ring) -> Kept {
-    let mut overlay = Overlay::new(me, KEPT_MAX);
-    overlay.members(ring.clone(), |_| Presence::Alive);
-    overlay.kept().clone()
+pub fn steady_active_view(me: NodeId, ring: &Ring) -> ActiveView {
+    let mut overlay = Overlay::new(me, ACTIVE_VIEW_MAX);
+    overlay.set_members(ring.clone(), |_| Presence::Alive);
+    overlay.active_view().clone()
 }
 
 /// Simulates one write in a cluster of `nodes` nodes.
-pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
+pub fn simulate_write(nodes: usize, loss: Loss, seed: u64) -> SpreadResult {
     let mut rng = StdRng::seed_from_u64(seed);
     let keys: Vec<Keypair> = (0..nodes).map(|_| Keypair::from_seed(rng.random())).collect();
     let ids: Vec<NodeId> = keys.iter().map(Keypair::node_id).collect();
@@ -81,11 +81,11 @@ pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
     let edit = Edit { set, ..Edit::default() };
     let actor = Actor { who: "root".into(), via: "simulation".into() };
     let path = "x/y".parse().expect("a path");
-    let written = replicas[0].write(&path, edit, actor, 1, at(Duration::ZERO));
+    let written = replicas[0].write(&path, edit, actor, 1, now_at(Duration::ZERO));
     let (_, outputs) = written.expect("the write is in bounds");
     replicas[0].committed(&outputs.commit);
 
-    let mut spread = Spread { pushed_to: 1, frames: 0, all_within: HOP.start };
+    let mut spread = SpreadResult { pushed_to: 1, frames: 0, all_within: HOP.start };
     let mut queue: BTreeMap<(Duration, u64), (usize, Vec<u8>)> = BTreeMap::new();
     let mut send =
         |from: usize, now: Duration, changes: &[SignedChange], queue: &mut BTreeMap<_, _>| {
@@ -93,13 +93,14 @@ pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
                 return;
             }
             let others: Vec<NodeId> = ids.iter().filter(|id| **id != ids[from]).copied().collect();
-            let (told, relay) = targets(&others, &kept_at_rest(ids[from], &ring), &mut rng);
+            let (receivers, relay) =
+                push_targets(&others, &steady_active_view(ids[from], &ring), &mut rng);
             for changes in chunks(changes) {
                 let frame =
                     PushFrame::Changes { changes, relay, receipt: false, floor: 0 }.encode();
-                for node in &told {
+                for node in &receivers {
                     spread.frames += 1;
-                    if let Some(hop) = loss.hop(&mut rng) {
+                    if let Some(hop) = loss.hop_delay(&mut rng) {
                         queue.insert((now + hop, spread.frames), (index[node], frame.clone()));
                     }
                 }
@@ -109,8 +110,8 @@ pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
     while let Some(((now, _), (to, frame))) = queue.pop_first() {
         let frame = PushFrame::decode(&frame).expect("it was encoded here");
         let PushFrame::Changes { changes, relay, .. } = frame else { continue };
-        for change in verified(changes).expect("it was signed here") {
-            let outputs = replicas[to].merge(change, relay, at(now));
+        for change in verify_changes(changes).expect("it was signed here") {
+            let outputs = replicas[to].merge(change, relay, now_at(now));
             replicas[to].committed(&outputs.commit);
             if !outputs.notify.is_empty() {
                 spread.pushed_to += 1;
@@ -136,6 +137,6 @@ pub fn spread(nodes: usize, loss: Loss, seed: u64) -> Spread {
     spread
 }
 
-fn at(mono: Duration) -> Now {
+fn now_at(mono: Duration) -> Now {
     Now { mono, wall_ms: 1_700_000_000_000 + mono.as_millis() as u64 }
 }

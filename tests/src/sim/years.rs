@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use peerage_proto::id::{DataCenterId, NodeId};
 use peerage_proto::identity::Keypair;
-use peerage_proto::replica::sync::{Have, SyncFrame};
+use peerage_proto::replica::sync::{SyncFrame, SyncSummary};
 use peerage_proto::replica::{
-    Actor, Agreed, Edit, Holdings, Limits, Membership, Objection, Outputs, Path, Replica,
-    SignedChange,
+    Actor, Edit, GcCertificate, GcRejection, Limits, Membership, Outputs, Path, Replica,
+    ReplicaSnapshot, SignedChange,
 };
 use peerage_proto::roster::{self, Roster};
 use peerage_proto::time::Now;
 use serde_json::json;
 
-use super::dice::Dice;
 use super::disk::Disk;
+use super::rng::SimRng;
 
 /// Creation time of the cluster, in milliseconds since the Unix epoch.
 const FOUNDED_MS: u64 = 1_700_000_000_000;
@@ -33,23 +33,23 @@ struct Host {
     key: Keypair,
     disk: Disk,
     replica: Replica,
-    is_away: bool,
+    is_offline: bool,
 }
 
 /// A simulated cluster with instant message delivery.
 #[derive(Debug)]
-pub struct Years {
+pub struct LongTermSim {
     hosts: Vec<Host>,
-    dice: Dice,
+    rng: SimRng,
     time_ms: u64,
     /// Number of hosts ever created.
-    ever: u64,
+    hosts_created: u64,
     largest: usize,
 }
 
 /// State sizes at one moment, each the maximum over all online hosts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct StateSizes {
     /// Number of writers in the version vector.
     pub writers: usize,
     /// Number of closed writers.
@@ -75,25 +75,26 @@ fn datacenter() -> DataCenterId {
     DataCenterId::founded(&key(1).node_id(), FOUNDED_MS)
 }
 
-impl Years {
+impl LongTermSim {
     /// Creates a cluster of `members` members.
     pub fn new(members: usize, seed: u64) -> Self {
-        let (dice, time_ms) = (Dice::new(seed), FOUNDED_MS);
-        let mut years = Self { hosts: Vec::new(), dice, time_ms, ever: 0, largest: 0 };
-        let founder = years.host();
+        let (dice, time_ms) = (SimRng::new(seed), FOUNDED_MS);
+        let mut years =
+            Self { hosts: Vec::new(), rng: dice, time_ms, hosts_created: 0, largest: 0 };
+        let founder = years.new_host();
         let id = founder.key.node_id();
         years.hosts.push(founder);
-        years.write(0, roster::datacenter_path(), Roster::founding("Home Lab", time_ms));
+        years.write(0, roster::datacenter_path(), Roster::create_cluster_edit("Home Lab", time_ms));
         years.admit(id);
-        (1..members).for_each(|_| years.come());
+        (1..members).for_each(|_| years.add_member());
         years
     }
 
-    fn host(&mut self) -> Host {
-        self.ever += 1;
-        let key = key(self.ever);
+    fn new_host(&mut self) -> Host {
+        self.hosts_created += 1;
+        let key = key(self.hosts_created);
         let replica = Replica::new(datacenter(), key.clone(), Limits::default());
-        Host { key, disk: Disk::default(), replica, is_away: false }
+        Host { key, disk: Disk::default(), replica, is_offline: false }
     }
 
     fn now(&self) -> Now {
@@ -101,7 +102,7 @@ impl Years {
     }
 
     fn admit(&mut self, id: NodeId) {
-        let name = format!("pve-{}", self.ever).parse().expect("a name");
+        let name = format!("pve-{}", self.hosts_created).parse().expect("a name");
         let address = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 4747));
         let roster = Roster::of(&self.hosts[0].replica);
         let edit = roster.admission(&id, &name, &[address.into()], None, self.time_ms);
@@ -109,8 +110,8 @@ impl Years {
     }
 
     /// Admits a new host.
-    pub fn come(&mut self) {
-        let newcomer = self.host();
+    pub fn add_member(&mut self) {
+        let newcomer = self.new_host();
         self.admit(newcomer.key.node_id());
         self.hosts.push(newcomer);
         let last = self.hosts.len() - 1;
@@ -118,7 +119,7 @@ impl Years {
     }
 
     /// Removes a host permanently.
-    pub fn go(&mut self, host: usize) {
+    pub fn remove_member(&mut self, host: usize) {
         let gone = self.hosts.remove(host).key.node_id();
         let by = self.hosts[0].key.node_id();
         let edit = Roster::of(&self.hosts[0].replica).removal(by, self.time_ms);
@@ -126,13 +127,13 @@ impl Years {
     }
 
     /// Takes a host offline.
-    pub fn leave_for_long(&mut self, host: usize) {
-        self.hosts[host].is_away = true;
+    pub fn take_offline(&mut self, host: usize) {
+        self.hosts[host].is_offline = true;
     }
 
     /// Brings a host back online and syncs it.
-    pub fn come_back(&mut self, host: usize) {
-        self.hosts[host].is_away = false;
+    pub fn bring_online(&mut self, host: usize) {
+        self.hosts[host].is_offline = false;
         self.restart(host);
         self.catch_up(host);
     }
@@ -145,14 +146,14 @@ impl Years {
 
     /// Makes a random write on a host.
     pub fn write_setting(&mut self, host: usize) {
-        let path = format!("storage/nas{}", self.dice.below(DOCUMENTS));
+        let path = format!("storage/nas{}", self.rng.below(DOCUMENTS));
         let path: Path = path.parse().expect("a path");
         let is_gone = self.hosts[host].replica.document(&path).is_none_or(|d| !d.exists());
-        let edit = match self.dice.below(10) {
+        let edit = match self.rng.below(10) {
             0 if !is_gone => Edit { remove: true, ..Edit::default() },
             _ => {
-                let field = format!("option-{}", self.dice.below(3)).parse().expect("a field");
-                let set = [(field, json!(format!("10.0.0.{}", self.dice.below(250))))].into();
+                let field = format!("option-{}", self.rng.below(3)).parse().expect("a field");
+                let set = [(field, json!(format!("10.0.0.{}", self.rng.below(250))))].into();
                 Edit { set, ..Edit::default() }
             }
         };
@@ -166,48 +167,50 @@ impl Years {
     }
 
     fn write(&mut self, host: usize, path: Path, edit: Edit) {
-        let (now, incarnation) = (self.now(), self.dice.draw());
+        let (now, incarnation) = (self.now(), self.rng.next_u64());
         let actor = Actor { who: "root".into(), via: "simulation".into() };
         let written = self.hosts[host].replica.write(&path, edit, actor, incarnation, now);
         let (written, outputs) = written.expect("the write is in bounds");
-        self.hosts[host].keep(&outputs);
+        self.hosts[host].commit(&outputs);
         let Some(change) = written.change else { return };
         self.largest = self.largest.max(change.bytes().len());
-        for other in self.hosts.iter_mut().filter(|host| !host.is_away) {
-            other.hear(change.clone(), now);
+        for other in self.hosts.iter_mut().filter(|host| !host.is_offline) {
+            other.receive(change.clone(), now);
         }
     }
 
     /// Syncs a host with another, in both directions.
     fn catch_up(&mut self, host: usize) {
         let now = self.now();
-        let from = self.hosts.iter().position(|h| !h.is_away).filter(|from| *from != host);
+        let from = self.hosts.iter().position(|h| !h.is_offline).filter(|from| *from != host);
         let from = from.expect("another host is there");
-        let cuts = self.hosts[from].replica.stored_floor().latest().to_vec();
+        let cuts = self.hosts[from].replica.stored_gc_watermark().recent_rounds().to_vec();
         for cut in cuts {
-            if let Some(outputs) = self.hosts[host].replica.add(&cut) {
-                self.hosts[host].keep(&outputs);
+            if let Some(outputs) = self.hosts[host].replica.apply_gc(&cut) {
+                self.hosts[host].commit(&outputs);
             }
         }
-        if self.hosts[host].replica.floor().mark() != self.hosts[from].replica.floor().mark() {
-            let holdings: Holdings = self.hosts[from].replica.holdings();
-            let returned = self.hosts[host].replica.returned(holdings, now);
+        if self.hosts[host].replica.gc_watermark().version()
+            != self.hosts[from].replica.gc_watermark().version()
+        {
+            let holdings: ReplicaSnapshot = self.hosts[from].replica.snapshot();
+            let returned = self.hosts[host].replica.resync_from(holdings, now);
             self.hosts[host].disk.apply(&returned.commit.ops);
             self.hosts[host].replica = returned.replica;
         }
         for (to, from) in [(host, from), (from, host)] {
             let lacks = self.hosts[to].replica.durable_vector().clone();
             let (changes, seen) = self.hosts[from].replica.delta(&lacks);
-            changes.into_iter().for_each(|change| self.hosts[to].hear(change, now));
+            changes.into_iter().for_each(|change| self.hosts[to].receive(change, now));
             let outputs = self.hosts[to].replica.absorb(&seen);
-            self.hosts[to].keep(&outputs);
+            self.hosts[to].commit(&outputs);
         }
     }
 
     /// Runs a GC round if all members are online. Returns the numbers of closed writers and
     /// collected changes.
-    pub fn agree(&mut self) -> Option<(usize, usize)> {
-        if self.hosts.iter().any(|host| host.is_away) {
+    pub fn run_gc_round(&mut self) -> Option<(usize, usize)> {
+        if self.hosts.iter().any(|host| host.is_offline) {
             return None;
         }
         let (now, roster) = (self.now(), Roster::of(&self.hosts[0].replica));
@@ -219,56 +222,56 @@ impl Years {
         loop {
             let first = &self.hosts[0].replica;
             let before = first.durable_vector();
-            let cut = first.proposal(&members, before, &writing, false, now)?;
-            let objections = self.hosts.iter_mut().map(|host| host.replica.agree(&cut));
+            let cut = first.propose_gc(&members, before, &writing, false, now)?;
+            let objections = self.hosts.iter_mut().map(|host| host.replica.ack_gc(&cut));
             match objections.collect::<Result<Vec<_>, _>>() {
                 Ok(consents) => {
                     let ids = self.hosts.iter().map(|host| host.key.node_id());
-                    let agreed = Agreed { cut, consents: ids.zip(consents).collect() };
+                    let agreed = GcCertificate { cut, consents: ids.zip(consents).collect() };
                     for host in &mut self.hosts {
-                        let outputs = host.replica.add(&agreed).expect("all have agreed");
-                        host.keep(&outputs);
+                        let outputs = host.replica.apply_gc(&agreed).expect("all have agreed");
+                        host.commit(&outputs);
                     }
                     return Some((agreed.cut.closes.len(), agreed.cut.forgets.len()));
                 }
-                Err(Objection::Writes(writer)) => drop(writing.insert(writer)),
+                Err(GcRejection::Writes(writer)) => drop(writing.insert(writer)),
                 Err(objection) => panic!("all hear all, and one says {objection:?}"),
             }
         }
     }
 
     /// Simulates one day with `writes` writes in total. Each host restarts once a week on average.
-    pub fn pass_a_day(&mut self, writes: usize) {
+    pub fn run_day(&mut self, writes: usize) {
         for host in 0..self.hosts.len() {
-            if !self.hosts[host].is_away && self.dice.below(7) == 0 {
+            if !self.hosts[host].is_offline && self.rng.below(7) == 0 {
                 self.restart(host);
             }
         }
         for _ in 0..writes {
             self.time_ms += DAY_MS / writes as u64;
             let here: Vec<usize> =
-                (0..self.hosts.len()).filter(|host| !self.hosts[*host].is_away).collect();
-            let host = *self.dice.pick(&here).expect("somebody is there");
+                (0..self.hosts.len()).filter(|host| !self.hosts[*host].is_offline).collect();
+            let host = *self.rng.pick(&here).expect("somebody is there");
             self.write_setting(host);
         }
     }
 
     /// Simulates `days` days of typical use: ten writes a day, one member replaced every month, and
     /// one offline from day 150 to day 240. Calls the callback at the end of each day.
-    pub fn pass(&mut self, days: usize, mut look: impl FnMut(usize, &mut Self)) {
+    pub fn run_days(&mut self, days: usize, mut on_day_end: impl FnMut(usize, &mut Self)) {
         for day in 0..days {
-            self.pass_a_day(10);
+            self.run_day(10);
             match day {
-                150 => self.leave_for_long(7),
-                240 => self.come_back(7),
+                150 => self.take_offline(7),
+                240 => self.bring_online(7),
                 _ if day % 30 == 29 && !(150..240).contains(&day) => {
-                    self.go(3);
-                    self.come();
+                    self.remove_member(3);
+                    self.add_member();
                 }
                 _ => {}
             }
-            self.agree();
-            look(day, self);
+            self.run_gc_round();
+            on_day_end(day, self);
         }
     }
 
@@ -278,26 +281,33 @@ impl Years {
     }
 
     /// Returns whether all online hosts have the same digest.
-    pub fn are_equal(&self) -> bool {
-        let here = self.hosts.iter().filter(|host| !host.is_away);
+    pub fn is_converged(&self) -> bool {
+        let here = self.hosts.iter().filter(|host| !host.is_offline);
         here.map(|host| host.replica.digest()).collect::<BTreeSet<_>>().len() == 1
     }
 
     /// Measures the current state sizes.
-    pub fn held(&mut self) -> Held {
-        let here = || self.hosts.iter().filter(|host| !host.is_away);
+    pub fn state_sizes(&mut self) -> StateSizes {
+        let here = || self.hosts.iter().filter(|host| !host.is_offline);
         let most = |of: &dyn Fn(&Host) -> usize| here().map(of).max().unwrap_or_default();
-        Held {
+        StateSizes {
             writers: most(&|host| host.replica.durable_vector().len()),
-            closed: most(&|host| host.replica.floor().closed()),
+            closed: most(&|host| host.replica.gc_watermark().closed_count()),
             bytes: most(&|host| host.replica.bytes()),
             journal: most(&|host| host.disk.bytes()),
             session: most(&|host| {
-                let (vector, floor) =
-                    (host.replica.durable_vector().clone(), host.replica.stored_floor().mark());
-                SyncFrame::Have(Have { vector, floor, contents: host.replica.contents(), salt: 1 })
-                    .encode()
-                    .len()
+                let (vector, floor) = (
+                    host.replica.durable_vector().clone(),
+                    host.replica.stored_gc_watermark().version(),
+                );
+                SyncFrame::Have(SyncSummary {
+                    vector,
+                    floor,
+                    contents: host.replica.content_fingerprint(),
+                    salt: 1,
+                })
+                .encode()
+                .len()
             }),
             largest_change: std::mem::take(&mut self.largest),
         }
@@ -305,14 +315,14 @@ impl Years {
 }
 
 impl Host {
-    fn keep(&mut self, outputs: &Outputs) {
+    fn commit(&mut self, outputs: &Outputs) {
         self.disk.apply(&outputs.commit.ops);
         self.replica.committed(&outputs.commit);
     }
 
-    fn hear(&mut self, change: SignedChange, now: Now) {
+    fn receive(&mut self, change: SignedChange, now: Now) {
         let outputs = self.replica.merge(change, false, now);
         assert!(!outputs.untaken, "nothing is left out of a change that somebody lacks");
-        self.keep(&outputs);
+        self.commit(&outputs);
     }
 }

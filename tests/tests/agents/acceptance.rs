@@ -1,8 +1,8 @@
 //! Two partitioned members admit more nodes than an invitation allows. All members report the
 //! surplus node, which cannot admit others until an administrator accepts it.
 
-use peerage_tests::patience::{LATER, until};
 use peerage_tests::users::own_name;
+use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -12,8 +12,8 @@ const REFUSED: i32 = 4;
 /// Builds a running cluster of four in which a single-use invitation was used twice: by `pve-3` at
 /// `pve-1` while `pve-2` was down, then by `pve-4` at `pve-2` while `pve-1` and `pve-3` were down.
 /// Also returns a token that `pve-4` issued before it could know that it is surplus.
-fn with_one_too_many() -> (Fleet, String) {
-    let mut fleet = Fleet::found(2);
+fn fleet_with_surplus_node() -> (Fleet, String) {
+    let mut fleet = Fleet::create(2);
     let token = fleet[0].invite(json!({"uses": 1}));
     fleet.kill(&[1]);
     let mut third = Agent::start("pve-3");
@@ -30,78 +30,108 @@ fn with_one_too_many() -> (Fleet, String) {
     third.restart();
     fleet.push(third);
     fleet.push(fourth);
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     (fleet, of_fourth)
 }
 
 #[test]
-fn who_came_beyond_the_uses_is_told_everywhere_and_lets_nobody_in_until_it_is_accepted() {
-    let (mut fleet, _) = with_one_too_many();
+fn surplus_node_is_reported_and_cannot_invite_until_accepted() {
+    let (mut fleet, _) = fleet_with_surplus_node();
     for agent in fleet.iter() {
-        let row = until("it is flagged", LATER, || row(agent, "pve-4"), |r| r["accepted"] == false);
+        let row = until(
+            "it is flagged",
+            LATER,
+            || member_row(agent, "pve-4"),
+            |r| r["accepted"] == false,
+        );
         let why = row["unaccepted"].as_str().unwrap_or_default();
         assert!(why.contains("admits 1 node, and pve-3 used it before"), "{row}");
         let message = row["message"].as_str().unwrap_or_default();
         assert!(message.contains("peerage members accept pve-4"), "{row}");
         for other in ["pve-1", "pve-2", "pve-3"] {
-            assert_eq!(self::row(agent, other)["accepted"], true);
+            assert_eq!(self::member_row(agent, other)["accepted"], true);
         }
-        let told = || agent.cli(&["events"]).exits(0).stdout;
+        let events = || agent.cli(&["events"]).assert_exit(0).stdout;
         // `pve-4` may have learned this before it started emitting events.
         if agent.name() != "pve-4" {
-            until("it is an event", LATER, told, |told| told.contains("unaccepted"));
+            until("it is an event", LATER, events, |events| events.contains("unaccepted"));
         }
     }
     let notices = fleet[3].status()["notices"].to_string();
     assert!(notices.contains("peerage members accept pve-4"), "{notices}");
 
-    fleet[3].cli(&["invite"]).exits(REFUSED).says(&["pve-3 used it before", "accept pve-4"]);
-    fleet[3].cli(&["members", "accept", "pve-4"]).exits(REFUSED).says(&["not accepted itself"]);
-    fleet[2].cli(&["members", "accept", "pve-9"]).exits(3);
+    fleet[3]
+        .cli(&["invite"])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["pve-3 used it before", "accept pve-4"]);
+    fleet[3]
+        .cli(&["members", "accept", "pve-4"])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["not accepted itself"]);
+    fleet[2].cli(&["members", "accept", "pve-9"]).assert_exit(3);
     fleet[0]
-        .cli_with(&["settings", "set", "app/db", "key=-", "--secret", "--wait", "all"], "hunter2")
-        .exits(0);
+        .cli_with_stdin(
+            &["settings", "set", "app/db", "key=-", "--secret", "--wait", "all"],
+            "hunter2",
+        )
+        .assert_exit(0);
     let reveal = |agent: &Agent| agent.cli(&["settings", "get", "app/db", "--reveal"]);
     until("the others get the key", LATER, || reveal(&fleet[2]).code, |code| *code == 0);
-    fleet.converged();
-    reveal(&fleet[3]).exits(REFUSED).says(&["cannot decrypt key"]);
+    fleet.wait_converged();
+    reveal(&fleet[3]).assert_exit(REFUSED).assert_stderr(&["cannot decrypt key"]);
 
-    fleet[2].cli(&["members", "accept", "pve-4"]).exits(0).says(&["pve-4 is accepted"]);
+    fleet[2]
+        .cli(&["members", "accept", "pve-4"])
+        .assert_exit(0)
+        .assert_stderr(&["pve-4 is accepted"]);
 
     for agent in fleet.iter() {
-        until("it is whole", LATER, || row(agent, "pve-4"), |row| row["accepted"] == true);
-        let told = || agent.cli(&["events"]).exits(0).stdout;
+        until("it is whole", LATER, || member_row(agent, "pve-4"), |row| row["accepted"] == true);
+        let events = || agent.cli(&["events"]).assert_exit(0).stdout;
         let accepted = format!("pve-4 was accepted: {} on pve-3", own_name());
-        until("it is reported", LATER, told, |told| told.contains(&accepted));
+        until("it is reported", LATER, events, |events| events.contains(&accepted));
     }
     let notices = || fleet[3].status()["notices"].to_string();
     until("nothing is left to do", LATER, notices, |n| !n.contains("members accept"));
-    fleet[1].cli(&["members", "accept", "pve-4"]).exits(0).says(&["accepted already"]);
+    fleet[1]
+        .cli(&["members", "accept", "pve-4"])
+        .assert_exit(0)
+        .assert_stderr(&["accepted already"]);
     until("it gets the key", LATER, || reveal(&fleet[3]).stdout, |shown| shown.contains("hunter2"));
     let fifth = Agent::start("pve-5");
     fifth.join(&fleet[3].invite(json!({}))).expect("it invites like any other now");
     fleet.push(fifth);
-    fleet.all_see_all();
-    fleet[0].cli(&["members"]).exits(0);
+    fleet.wait_all_alive();
+    fleet[0].cli(&["members"]).assert_exit(0);
 }
 
 /// `pve-4` issued the invitation before it could know that it is surplus.
 #[test]
-fn an_invitation_by_one_that_came_beyond_holds_again_once_it_is_accepted() {
-    let (fleet, of_fourth) = with_one_too_many();
-    until("it is flagged", LATER, || row(&fleet[3], "pve-4"), |row| row["accepted"] == false);
+fn surplus_nodes_invitation_is_valid_again_once_accepted() {
+    let (fleet, of_fourth) = fleet_with_surplus_node();
+    until(
+        "it is flagged",
+        LATER,
+        || member_row(&fleet[3], "pve-4"),
+        |row| row["accepted"] == false,
+    );
     let fifth = Agent::start("pve-5");
 
     let refused = fifth.cli(&["join", &of_fourth, "--yes"]);
 
-    refused.exits(REFUSED).says(&["pve-4", "members accept pve-4"]);
+    refused.assert_exit(REFUSED).assert_stderr(&["pve-4", "members accept pve-4"]);
     assert_eq!(fifth.status()["datacenter"], Value::Null);
-    fleet[0].cli(&["members", "accept", "pve-4"]).exits(0);
-    until("it hears of it", LATER, || row(&fleet[3], "pve-4"), |row| row["accepted"] == true);
+    fleet[0].cli(&["members", "accept", "pve-4"]).assert_exit(0);
+    until(
+        "it hears of it",
+        LATER,
+        || member_row(&fleet[3], "pve-4"),
+        |row| row["accepted"] == true,
+    );
     fifth.join(&of_fourth).expect("the same string holds");
 }
 
 /// Returns an agent's member list entry for `name`.
-fn row(agent: &Agent, name: &str) -> Value {
+fn member_row(agent: &Agent, name: &str) -> Value {
     agent.members().into_iter().find(|row| row["name"] == name).unwrap_or_default()
 }

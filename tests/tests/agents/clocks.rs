@@ -4,42 +4,43 @@
 use std::time::{Duration, Instant};
 
 use peerage_proto::wire::{ClockReading, StreamKind};
-use peerage_tests::hostile::{Hostile, Manner, now};
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::compromised::{CompromisedMember, DialPolicy, now};
+use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 
 /// Timeout for a node to assess its clock after a change. It queries the others immediately, and
 /// again after about a minute if a response is late.
-const JUDGED: Duration = Duration::from_secs(90);
+const SKEW_CHECK_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Long enough for every agent to have checked its clock several times.
-const A_FEW_LOOKS: Duration = Duration::from_secs(5);
+const SEVERAL_CHECKS: Duration = Duration::from_secs(5);
 
 /// A request delayed on a busy host must not make an agent believe that its clock is ahead.
 #[test]
-fn a_question_that_waited_causes_no_warning_and_one_from_the_future_does() {
-    let mut fleet = Fleet::found(2);
-    let peer = Hostile::takes_over(&mut fleet.take(1), Manner::Welcomes);
+fn future_clock_reading_warns_but_delayed_one_does_not() {
+    let mut fleet = Fleet::create(2);
+    let peer = CompromisedMember::take_over(&mut fleet.take(1), DialPolicy::Accept);
     let ask = |ahead_ms| {
         let wall_ms = now().wall_ms.saturating_add_signed(ahead_ms);
         let (node, question) = (peer.others()[0], ClockReading { wall_ms }.encode());
         // The agent closes the connection when it declares the peer down.
         let _ = peer.try_connect();
-        peer.run(peer.mesh().ask(node, StreamKind::Clock, &question, LATER)).is_ok()
+        peer.block_on(peer.mesh().request(node, StreamKind::Clock, &question, LATER)).is_ok()
     };
 
     until("it is asked", LATER, || ask(-5_000), |is_answered| *is_answered);
     let begun = Instant::now();
     let seen = || (ask(-5_000), events(&fleet[0], "clock"));
-    let (_, told) = until("it has looked", JUDGED, seen, |_| begun.elapsed() >= A_FEW_LOOKS);
-    assert_eq!(told.len(), 0, "{told:?}");
+    let (_, reported) =
+        until("it has looked", SKEW_CHECK_TIMEOUT, seen, |_| begun.elapsed() >= SEVERAL_CHECKS);
+    assert_eq!(reported.len(), 0, "{reported:?}");
 
-    let seen = || (ask(5_000), notice(&fleet[0]));
-    until("it is warned", JUDGED, seen, |(_, told)| told.contains("s behind"));
+    let seen = || (ask(5_000), notice_message(&fleet[0]));
+    until("it is warned", SKEW_CHECK_TIMEOUT, seen, |(_, reported)| reported.contains("s behind"));
 }
 
 /// Returns the message of the most important notice, or an empty string.
-fn notice(agent: &Agent) -> String {
+fn notice_message(agent: &Agent) -> String {
     agent.status()["notice"]["message"].as_str().unwrap_or_default().to_owned()
 }
 
@@ -47,7 +48,7 @@ fn notice(agent: &Agent) -> String {
 fn events(agent: &Agent, kind: &str) -> Vec<String> {
     let mut stream = agent.events("events?follow=false");
     let mut found = Vec::new();
-    while let Some(event) = stream.next(A_FEW_LOOKS) {
+    while let Some(event) = stream.next(SEVERAL_CHECKS) {
         if event.data["kind"] == kind {
             found.push(event.data["message"].as_str().unwrap_or_default().to_owned());
         }
@@ -60,7 +61,7 @@ mod system {
     use std::time::{SystemTime, UNIX_EPOCH};
 
     use peerage_tests::faketime;
-    use peerage_tests::patience::eventually;
+    use peerage_tests::wait::eventually;
     use serde_json::{Value, json};
 
     use super::*;
@@ -69,103 +70,122 @@ mod system {
     const REFUSED: i32 = 4;
 
     #[test]
-    fn a_clock_that_is_seconds_off_is_told_everywhere_and_goes_on_writing() {
+    fn small_skew_is_reported_everywhere_and_allows_writes() {
         let library = faketime::library();
-        let fleet = fleet_of(3, &library);
+        let fleet = fleet_with_fake_clocks(3, &library);
 
         fleet[2].set_clock("+3s");
 
-        let warned = |told: &String| told.contains("s ahead of the median of 2 other nodes");
-        until("it is warned", JUDGED, || notice(&fleet[2]), warned);
+        let warned =
+            |reported: &String| reported.contains("s ahead of the median of 2 other nodes");
+        until("it is warned", SKEW_CHECK_TIMEOUT, || notice_message(&fleet[2]), warned);
         for agent in fleet.iter() {
             let member = until(
                 "its clock shows on all",
-                JUDGED,
+                SKEW_CHECK_TIMEOUT,
                 || member(agent, "pve-3"),
                 |member| (2_500..=3_500).contains(&member["clock_ahead_ms"].as_i64().unwrap_or(0)),
             );
             assert!(member["message"].as_str().unwrap_or_default().contains("clock"), "{member}");
         }
         assert_eq!((notice_of(&fleet[0]), notice_of(&fleet[1])), (Value::Null, Value::Null));
-        fleet[2].cli(&["settings", "set", "a/b", "x=1"]).exits(0);
+        fleet[2].cli(&["settings", "set", "a/b", "x=1"]).assert_exit(0);
         fleet[2].set_clock("+0s");
-        until("it is right again", JUDGED, || notice_of(&fleet[2]), Value::is_null);
-        let told = events(&fleet[2], "clock");
-        assert_eq!(told.len(), 2, "one warning and one all-clear: {told:?}");
+        until("it is right again", SKEW_CHECK_TIMEOUT, || notice_of(&fleet[2]), Value::is_null);
+        let reported = events(&fleet[2], "clock");
+        assert_eq!(reported.len(), 2, "one warning and one all-clear: {reported:?}");
     }
 
     /// The other nodes' hellos look like delayed messages, so the node has to query their clocks.
     #[test]
-    fn a_node_that_starts_with_a_clock_that_is_seconds_ahead_is_warned() {
+    fn node_starting_with_a_fast_clock_is_warned() {
         let library = faketime::library();
-        let mut fleet = fleet_of(2, &library);
+        let mut fleet = fleet_with_fake_clocks(2, &library);
         fleet[1].kill();
         fleet[1].set_clock("+3s");
 
         fleet[1].restart();
 
-        until("it is warned", JUDGED, || notice(&fleet[1]), |told| told.contains("s ahead of"));
+        until(
+            "it is warned",
+            SKEW_CHECK_TIMEOUT,
+            || notice_message(&fleet[1]),
+            |reported| reported.contains("s ahead of"),
+        );
     }
 
     #[test]
-    fn a_clock_two_minutes_off_refuses_writes_with_the_figure_until_it_is_right() {
+    fn large_skew_refuses_writes_until_corrected() {
         let library = faketime::library();
-        let fleet = fleet_of(3, &library);
+        let fleet = fleet_with_fake_clocks(3, &library);
         fleet[0].set("a/b", json!({"x": 0}));
 
         for (shift, figure) in [("+130s", "ahead of"), ("-130s", "behind")] {
             fleet[2].set_clock(shift);
             let refusing = || fleet[2].status()["clock"]["refusing"].clone();
-            until("it refuses to write", JUDGED, refusing, |refusing| refusing == true);
+            until("it refuses to write", SKEW_CHECK_TIMEOUT, refusing, |refusing| refusing == true);
 
-            let refused = fleet[2].cli(&["settings", "set", "a/b", "x=1"]).exits(REFUSED);
-            refused.says(&["clock", "2 min", figure, "the median of 2 other nodes", "timedatectl"]);
-            fleet[2].cli(&["rename", "pve-1", "other"]).exits(REFUSED).says(&["clock"]);
+            let refused = fleet[2].cli(&["settings", "set", "a/b", "x=1"]).assert_exit(REFUSED);
+            refused.assert_stderr(&[
+                "clock",
+                "2 min",
+                figure,
+                "the median of 2 other nodes",
+                "timedatectl",
+            ]);
+            fleet[2]
+                .cli(&["rename", "pve-1", "other"])
+                .assert_exit(REFUSED)
+                .assert_stderr(&["clock"]);
             // The node still receives the others' writes, and the others get no warning.
             fleet[0].set("c/d", json!({ "shift": shift }));
-            fleet.all_read("c/d", &json!({ "shift": shift }));
+            fleet.wait_for_fields("c/d", &json!({ "shift": shift }));
             assert_eq!((notice_of(&fleet[0]), notice_of(&fleet[1])), (Value::Null, Value::Null));
 
             fleet[2].set_clock("+0s");
             let write = || fleet[2].try_set("a/b", json!({ "x": shift }));
-            eventually("it writes again", JUDGED, write);
-            fleet.all_read("a/b", &json!({ "x": shift }));
+            eventually("it writes again", SKEW_CHECK_TIMEOUT, write);
+            fleet.wait_for_fields("a/b", &json!({ "x": shift }));
         }
     }
 
     #[test]
-    fn of_two_nodes_whose_clocks_differ_both_are_warned_and_both_write() {
+    fn skew_between_two_nodes_warns_both_and_allows_writes() {
         let library = faketime::library();
-        let fleet = fleet_of(2, &library);
+        let fleet = fleet_with_fake_clocks(2, &library);
 
         fleet[1].set_clock("+120s");
 
         for agent in fleet.iter() {
-            let notice =
-                until("both are warned", JUDGED, || notice(agent), |told| told.contains("clock"));
+            let notice = until(
+                "both are warned",
+                SKEW_CHECK_TIMEOUT,
+                || notice_message(agent),
+                |reported| reported.contains("clock"),
+            );
             assert!(notice.contains("one of the two is wrong"), "{notice}");
-            agent.cli(&["settings", "set", &format!("by/{}", agent.name()), "x=1"]).exits(0);
+            agent.cli(&["settings", "set", &format!("by/{}", agent.name()), "x=1"]).assert_exit(0);
         }
-        fleet.all_read("by/pve-1", &json!({"x": 1}));
-        fleet.all_read("by/pve-2", &json!({"x": 1}));
+        fleet.wait_for_fields("by/pve-1", &json!({"x": 1}));
+        fleet.wait_for_fields("by/pve-2", &json!({"x": 1}));
     }
 
     /// A seed with a wrong clock must not blame the joiner's clock or the token's expiry, and the
     /// joiner must try other seeds.
     #[test]
-    fn a_seed_with_a_wrong_clock_keeps_nobody_out() {
+    fn seed_with_a_wrong_clock_does_not_block_joins() {
         let library = faketime::library();
-        let mut fleet = fleet_of(3, &library);
+        let mut fleet = fleet_with_fake_clocks(3, &library);
         let token = fleet[2].invite(json!({"ttl": "1h"}));
         let strict = fleet[2].invite(json!({"ttl": "1h", "strict": true}));
         fleet[2].set_clock("+2h");
         let refusing = || fleet[2].status()["clock"]["refusing"].clone();
-        until("its clock is refused", JUDGED, refusing, |refusing| refusing == true);
+        until("its clock is refused", SKEW_CHECK_TIMEOUT, refusing, |refusing| refusing == true);
         let joiner = Agent::start("pve-4");
 
-        let only_seed = joiner.cli(&["join", &strict, "--yes"]).exits(REFUSED);
+        let only_seed = joiner.cli(&["join", &strict, "--yes"]).assert_exit(REFUSED);
 
-        only_seed.says(&[
+        only_seed.assert_stderr(&[
             "the clock of pve-3 itself is ",
             "2 other nodes",
             "set the clock of pve-3",
@@ -175,50 +195,50 @@ mod system {
             ["2 h ahead", "1 h 59 min"].iter().any(|about| figure.starts_with(about)),
             "{figure}"
         );
-        joiner.cli(&["join", &token, "--yes"]).exits(0);
+        joiner.cli(&["join", &token, "--yes"]).assert_exit(0);
         fleet.push(joiner);
-        fleet.all_see_all();
+        fleet.wait_all_alive();
     }
 
     /// With two members it is unknown whose clock is wrong, so each trusts its own.
     #[test]
-    fn a_joiner_that_one_seed_refuses_for_its_clock_is_let_in_by_the_next() {
+    fn joiner_refused_for_skew_is_admitted_by_the_next_seed() {
         let library = faketime::library();
-        let mut fleet = fleet_of(2, &library);
+        let mut fleet = fleet_with_fake_clocks(2, &library);
         let token = fleet[1].invite(json!({"uses": "any"}));
         fleet[1].set_clock("-120s");
         let joiner = Agent::start("pve-3");
 
-        joiner.cli(&["join", &token, "--yes"]).exits(0);
+        joiner.cli(&["join", &token, "--yes"]).assert_exit(0);
 
         fleet.push(joiner);
-        fleet.all_see_all();
+        fleet.wait_all_alive();
     }
 
     #[test]
-    fn a_node_with_a_wrong_clock_can_leave() {
+    fn node_with_a_wrong_clock_can_leave() {
         let library = faketime::library();
-        let fleet = fleet_of(3, &library);
+        let fleet = fleet_with_fake_clocks(3, &library);
         fleet[2].set_clock("-1h");
         let refusing = || fleet[2].status()["clock"]["refusing"].clone();
-        until("it refuses to write", JUDGED, refusing, |refusing| refusing == true);
+        until("it refuses to write", SKEW_CHECK_TIMEOUT, refusing, |refusing| refusing == true);
 
-        fleet[2].cli(&["leave"]).exits(0);
+        fleet[2].cli(&["leave"]).assert_exit(0);
 
-        fleet.all_see("pve-3", &["left"], LATER);
+        fleet.wait_for_state("pve-3", &["left"], LATER);
     }
 
     #[test]
-    fn a_wrong_clock_brings_back_nothing_that_was_removed() {
+    fn wrong_clock_does_not_undo_removals() {
         let library = faketime::library();
         for shift in ["+30d", "-30d"] {
-            let mut fleet = fleet_of(4, &library);
+            let mut fleet = fleet_with_fake_clocks(4, &library);
             fleet[0].set("a/b", json!({"x": 1}));
-            fleet.all_read("a/b", &json!({"x": 1}));
+            fleet.wait_for_fields("a/b", &json!({"x": 1}));
             // Two nodes go offline and return with wrong clocks. One of them is removed meanwhile.
             fleet.kill(&[2, 3]);
-            fleet[0].cli(&["remove", "pve-4"]).exits(0);
-            fleet[0].cli(&["settings", "unset", "a/b"]).exits(0);
+            fleet[0].cli(&["remove", "pve-4"]).assert_exit(0);
+            fleet[0].cli(&["settings", "unset", "a/b"]).assert_exit(0);
             fleet[2].set_clock(shift);
             fleet[3].set_clock(shift);
 
@@ -230,20 +250,22 @@ mod system {
             let status = || removed.client().get("status").unwrap_or_default();
             let state = || status()["node"]["state"].clone();
             until("it is notified", LATER, state, |state| state == "removed");
-            fleet.all_see("pve-4", &["removed"], LATER);
-            fleet.converged();
+            fleet.wait_for_state("pve-4", &["removed"], LATER);
+            fleet.wait_converged();
             assert_eq!(fleet[0].fields("a/b"), Value::Null);
             let refusing = || fleet[2].status()["clock"]["refusing"].clone();
-            until("its clock is refused", JUDGED, refusing, |refusing| refusing == true);
+            until("its clock is refused", SKEW_CHECK_TIMEOUT, refusing, |refusing| {
+                refusing == true
+            });
         }
     }
 
     /// The node with the wrong clock starts alone, so it cannot detect the skew and accepts a
     /// write.
     #[test]
-    fn what_was_written_by_a_clock_far_ahead_is_merged_and_drags_nobody_along() {
+    fn future_writes_merge_without_advancing_other_clocks() {
         let library = faketime::library();
-        let mut fleet = fleet_of(3, &library);
+        let mut fleet = fleet_with_fake_clocks(3, &library);
         fleet.kill(&[0, 1, 2]);
         fleet[2].set_clock("+2d");
         fleet[2].restart();
@@ -252,11 +274,11 @@ mod system {
         fleet[0].restart();
         fleet[1].restart();
 
-        fleet.all_read("by/wrong", &json!({"x": 1}));
+        fleet.wait_for_fields("by/wrong", &json!({"x": 1}));
         fleet[0].set("by/right", json!({"x": 1}));
         // A write with a correct clock also overrides the value from the future.
         fleet[0].set("by/wrong", json!({"x": 2}));
-        fleet.all_read("by/wrong", &json!({"x": 2}));
+        fleet.wait_for_fields("by/wrong", &json!({"x": 2}));
         let history = fleet[0].client().get("history/by/right").unwrap();
         let stamp = history[0]["stamp"].as_str().unwrap();
         let at_ms = u64::from_str_radix(&stamp[..16], 16).unwrap() >> 16;
@@ -266,26 +288,28 @@ mod system {
 
     /// The monotonic clock is unaffected, so timers fire on time and no node is declared down.
     #[test]
-    fn a_clock_that_jumps_back_and_forth_makes_nobody_go_down() {
+    fn clock_jumps_cause_no_false_downs() {
         let library = faketime::library();
-        let fleet = fleet_of(3, &library);
+        let fleet = fleet_with_fake_clocks(3, &library);
         let before = events(&fleet[0], "down");
 
         for shift in ["+1d", "-1d", "+90s", "-90s", "+0s"] {
             fleet[2].set_clock(shift);
             let refusing = || fleet[2].status()["clock"]["refusing"].clone();
             let expected = json!(shift != "+0s");
-            until("the clock is judged", JUDGED, refusing, |refusing| *refusing == expected);
+            until("the clock is judged", SKEW_CHECK_TIMEOUT, refusing, |refusing| {
+                *refusing == expected
+            });
         }
 
-        fleet.all_see_all();
+        fleet.wait_all_alive();
         assert_eq!(before, events(&fleet[0], "down"));
         assert!(fleet[2].status()["uptime_s"].as_u64().unwrap() < 3_600);
     }
 
     /// Builds a fleet in which the last node has an adjustable clock; with four nodes, the last two
     /// do.
-    fn fleet_of(nodes: usize, library: &str) -> Fleet {
+    fn fleet_with_fake_clocks(nodes: usize, library: &str) -> Fleet {
         let mut fleet = Fleet::start(1);
         fleet[0].create("north");
         let token = fleet[0].invite(json!({"uses": "any"}));
@@ -298,7 +322,7 @@ mod system {
             agent.join(&token).expect("its clock is right");
             fleet.push(agent);
         }
-        fleet.all_see_all();
+        fleet.wait_all_alive();
         fleet
     }
 

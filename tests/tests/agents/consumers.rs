@@ -5,26 +5,26 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use peerage_tests::hands::Hands;
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::helper::HelperProcess;
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 /// Starts a single-node cluster and a helper with this allowlist. `DIR` expands to the agent's
 /// directory.
-fn handed(name: &str, list: &str) -> (Agent, Hands) {
+fn agent_with_helper(name: &str, list: &str) -> (Agent, HelperProcess) {
     let agent = Agent::start(name);
     agent.create("north");
-    let hands = Hands::beside(&agent, &about(&agent, list));
-    (agent, hands)
+    let helper = HelperProcess::start_for(&agent, &expand_dir(&agent, list));
+    (agent, helper)
 }
 
-fn about(agent: &Agent, list: &str) -> String {
+fn expand_dir(agent: &Agent, list: &str) -> String {
     list.replace("DIR", agent.file("").display().to_string().trim_end_matches('/'))
 }
 
 /// Creates and returns the agent's writable directory `conf`.
-fn conf(agent: &Agent) -> PathBuf {
+fn conf_dir(agent: &Agent) -> PathBuf {
     let folder = agent.file("conf");
     fs::create_dir_all(&folder).expect("it can be made");
     folder
@@ -33,7 +33,7 @@ fn conf(agent: &Agent) -> PathBuf {
 const CONF: &str = "[[folder]]\npath = 'DIR/conf'\n";
 
 /// A command that appends its input and a marker to a file on each run.
-const TELL: &str = "[command.tell]\nrun = ['sh', '-c', '(cat; echo .) >>DIR/told']\n";
+const RECORDING_COMMAND: &str = "[command.tell]\nrun = ['sh', '-c', '(cat; echo .) >>DIR/told']\n";
 
 fn read(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default()
@@ -41,7 +41,7 @@ fn read(file: &Path) -> String {
 
 /// Waits until a file has exactly this content.
 #[track_caller]
-fn says(file: &Path, expected: &str) {
+fn wait_for_content(file: &Path, expected: &str) {
     until(&format!("{} says it", file.display()), LATER, || read(file), |now| now == expected);
 }
 
@@ -52,51 +52,56 @@ fn kill(pid: i32) {
 }
 
 #[track_caller]
-fn fails_with(agent: &Agent, path: &str, words: &str) {
-    let told = || agent.why_not_in_use(path).to_string();
-    until(&format!("{path} fails with {words}"), LATER, told, |why| why.contains(words));
+fn wait_for_apply_error(agent: &Agent, path: &str, words: &str) {
+    let output = || agent.why_not_in_use(path).to_string();
+    until(&format!("{path} fails with {words}"), LATER, output, |why| why.contains(words));
 }
 
 #[test]
-fn a_hook_is_told_once_of_what_changed_and_not_again_after_a_restart() {
-    let (mut agent, _hands) = handed("pve-1", TELL);
-    let told = agent.file("told");
+fn hook_runs_once_per_change_and_not_after_a_restart() {
+    let (mut agent, _helper) = agent_with_helper("pve-1", RECORDING_COMMAND);
+    let output = agent.file("told");
     agent.set("hooks/nas", json!({"run": "tell", "paths": ["shares"]}));
 
     let many: String = (0..1000).map(|i| format!("[\"shares/n{i:04}\"]\nsize = {i}\n")).collect();
-    agent.cli_with(&["settings", "apply", "-f", "-"], &many).exits(0);
+    agent.cli_with_stdin(&["settings", "apply", "-f", "-"], &many).assert_exit(0);
     agent.set("app/other", json!({"n": 1}));
     let paths: String = (0..1000).map(|i| format!("shares/n{i:04}\n")).collect();
-    says(&told, &format!("{paths}.\n"));
+    wait_for_content(&output, &format!("{paths}.\n"));
 
     until("the run is over", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
-    fs::remove_file(&told).expect("it is there");
+    fs::remove_file(&output).expect("it is there");
     agent.kill();
     agent.restart();
-    until("it has nothing to report", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
+    until(
+        "it has nothing to report",
+        SOON,
+        || agent.why_not_in_use("shares/n0000"),
+        Value::is_null,
+    );
     agent.set("shares/n0000", json!({"size": 7}));
-    says(&told, "shares/n0000\n.\n");
+    wait_for_content(&output, "shares/n0000\n.\n");
     until("it is in force", SOON, || agent.why_not_in_use("shares/n0000"), Value::is_null);
 }
 
 #[test]
-fn a_template_becomes_a_file_and_what_fails_leaves_the_last_good_one() {
+fn template_is_rendered_and_failure_keeps_the_last_good_file() {
     let list = format!(
-        "{CONF}{TELL}[command.check]\nrun = ['sh', '-c', 'echo bad port >&2; ! grep -q port=0 $0', '{{file}}']\n"
+        "{CONF}{RECORDING_COMMAND}[command.check]\nrun = ['sh', '-c', 'echo bad port >&2; ! grep -q port=0 $0', '{{file}}']\n"
     );
-    let (agent, _hands) = handed("pve-1", &list);
-    let file = conf(&agent).join("sub/app.conf");
+    let (agent, _helper) = agent_with_helper("pve-1", &list);
+    let file = conf_dir(&agent).join("sub/app.conf");
     agent.set("app/web", json!({"port": 80}));
     let text = "# {{ node.name }}\nport={{ setting('app/web').port }}\n";
     let template =
         json!({"text": text, "file": file, "mode": "0640", "check": "check", "reload": "tell"});
     agent.set("templates/web", template);
-    says(&file, "# pve-1\nport=80\n");
+    wait_for_content(&file, "# pve-1\nport=80\n");
     assert_eq!(fs::metadata(&file).expect("it is there").permissions().mode() & 0o7777, 0o640);
-    says(&agent.file("told"), ".\n");
+    wait_for_content(&agent.file("told"), ".\n");
 
     agent.set("app/web", json!({"port": 0}));
-    fails_with(&agent, "templates/web", "bad port");
+    wait_for_apply_error(&agent, "templates/web", "bad port");
     assert_eq!(read(&file), "# pve-1\nport=80\n");
     assert_eq!(read(&agent.file("told")), ".\n", "nothing was reloaded");
     let notice = agent.status()["notices"][0].clone();
@@ -108,81 +113,82 @@ fn a_template_becomes_a_file_and_what_fails_leaves_the_last_good_one() {
     assert_eq!(read(&agent.file("told")), ".\n", "the file never changed");
 
     agent.set("app/web", json!({"port": 81}));
-    says(&file, "# pve-1\nport=81\n");
-    says(&agent.file("told"), ".\n.\n");
+    wait_for_content(&file, "# pve-1\nport=81\n");
+    wait_for_content(&agent.file("told"), ".\n.\n");
     until("it is in force", SOON, || agent.why_not_in_use("app/web"), Value::is_null);
-    until(
-        "no notice is left",
-        SOON,
-        || agent.status()["notices"].clone(),
-        |n| *n == json!([]),
-    );
-    agent.cli(&["settings", "unset", "app/web"]).exits(0);
-    fails_with(&agent, "templates/web", "there is no document app/web");
+    until("no notice is left", SOON, || agent.status()["notices"].clone(), |n| *n == json!([]));
+    agent.cli(&["settings", "unset", "app/web"]).assert_exit(0);
+    wait_for_apply_error(&agent, "templates/web", "there is no document app/web");
     assert_eq!(read(&file), "# pve-1\nport=81\n");
 }
 
 #[test]
-fn a_check_of_the_whole_configuration_brings_the_old_file_back() {
+fn failed_whole_config_check_restores_the_old_file() {
     let list = format!("{CONF}[command.test]\nrun = ['sh', '-c', '! grep -rq bad DIR/conf']\n");
-    let (agent, _hands) = handed("pve-1", &list);
-    let (old, new) = (conf(&agent).join("old"), conf(&agent).join("new"));
+    let (agent, _helper) = agent_with_helper("pve-1", &list);
+    let (old, new) = (conf_dir(&agent).join("old"), conf_dir(&agent).join("new"));
     let template = |file: &Path, text: &str| json!({"text": text, "file": file, "check": "test"});
     agent.set("templates/old", template(&old, "good\n"));
-    says(&old, "good\n");
+    wait_for_content(&old, "good\n");
     agent.set("templates/old", template(&old, "bad\n"));
-    fails_with(&agent, "templates/old", "stays as it was");
+    wait_for_apply_error(&agent, "templates/old", "stays as it was");
     assert_eq!(read(&old), "good\n");
     agent.set("templates/new", template(&new, "bad\n"));
-    fails_with(&agent, "templates/new", "stays as it was");
-    let left = fs::read_dir(conf(&agent)).expect("it is there").count();
+    wait_for_apply_error(&agent, "templates/new", "stays as it was");
+    let left = fs::read_dir(conf_dir(&agent)).expect("it is there").count();
     assert!(!new.exists() && left == 1, "{left}");
 }
 
 #[test]
-fn a_command_that_hangs_is_ended_and_holds_up_nobody_else() {
+fn hung_command_is_killed_and_blocks_no_other() {
     let hang =
         "[command.hang]\nrun = ['sh', '-c', 'sleep 600 & echo $! >DIR/pid; echo stuck; wait']\n";
-    let (agent, hands) = handed("pve-1", &format!("{TELL}{hang}"));
+    let (agent, helper) = agent_with_helper("pve-1", &format!("{RECORDING_COMMAND}{hang}"));
     agent.set("hooks/hang", json!({"run": "hang", "wait": 0}));
     until("it hangs", SOON, || read(&agent.file("pid")), |pid| !pid.is_empty());
     agent.set("hooks/tell", json!({"run": "tell", "wait": 0, "paths": ["app"]}));
     agent.set("app/x", json!({"n": 1}));
-    until("the other hook runs", SOON, || read(&agent.file("told")), |told| told == "app/x\n.\n");
+    until(
+        "the other hook runs",
+        SOON,
+        || read(&agent.file("told")),
+        |output| output == "app/x\n.\n",
+    );
 
-    hands.list(&about(&agent, &format!("{TELL}{hang}timeout = 2\n")));
+    helper.set_allowlist(&expand_dir(&agent, &format!("{RECORDING_COMMAND}{hang}timeout = 2\n")));
     agent.set("hooks/hang", json!({"comment": "the next run is a shorter one"}));
     let pid = || read(&agent.file("pid")).trim().parse().unwrap_or(0);
     let first = pid();
     kill(first);
     let second = until("it runs again", LATER, pid, |pid| *pid != first);
-    fails_with(&agent, "hooks/hang", "took longer than 2 s, and was ended: stuck");
+    wait_for_apply_error(&agent, "hooks/hang", "took longer than 2 s, and was ended: stuck");
     let runs = || Path::new("/proc").join(second.to_string()).exists();
     until("all that it started is ended", SOON, runs, |runs| !runs);
 }
 
 #[test]
-fn what_was_cut_off_is_done_again_by_the_next_process() {
+fn interrupted_apply_is_retried_after_a_restart() {
     // The command blocks until it is released or the test ends.
     let slow = "[command.slow]\nrun = ['sh', '-c', \
                 'echo >>DIR/began; until test -e DIR/go || ! test -e DIR/conf; do sleep 0.1; done']\n";
-    let (mut agent, mut hands) = handed("pve-1", &format!("{CONF}{TELL}{slow}"));
-    let file = conf(&agent).join("app");
+    let (mut agent, mut helper) =
+        agent_with_helper("pve-1", &format!("{CONF}{RECORDING_COMMAND}{slow}"));
+    let file = conf_dir(&agent).join("app");
     let began = agent.file("began");
     agent.set("templates/app", json!({"text": "1\n", "file": file, "reload": "tell"}));
-    says(&agent.file("told"), ".\n");
+    wait_for_content(&agent.file("told"), ".\n");
 
     // Kill the helper while the check command runs on the new file, which is already in place.
     agent.set("templates/app", json!({"text": "2\n", "check": "slow"}));
     until("it is judged", SOON, || read(&began), |began| !began.is_empty());
-    hands.kill();
-    fails_with(&agent, "templates/app", "peerage helper");
+    helper.kill();
+    wait_for_apply_error(&agent, "templates/app", "peerage helper");
     fs::write(agent.file("go"), "").expect("it can be written");
-    hands.start();
-    says(&agent.file("told"), ".\n.\n");
+    helper.start();
+    wait_for_content(&agent.file("told"), ".\n.\n");
     assert_eq!(read(&file), "2\n");
     assert_eq!(
-        fs::read_dir(conf(&agent)).expect("it is there").count(),
+        fs::read_dir(conf_dir(&agent)).expect("it is there").count(),
         1,
         "nothing is left beside it"
     );
@@ -193,38 +199,33 @@ fn what_was_cut_off_is_done_again_by_the_next_process() {
     agent.set("templates/app", json!({"text": "3\n", "check": "tell", "reload": "slow"}));
     until("it is being reloaded", SOON, || read(&began), |began| !began.is_empty());
     agent.kill();
-    hands.kill();
+    helper.kill();
     fs::write(agent.file("go"), "").expect("it can be written");
-    hands.start();
+    helper.start();
     agent.restart();
     until("it is reloaded again", LATER, || read(&began), |began| began.len() > 1);
     until("it is in force", LATER, || agent.why_not_in_use("templates/app"), Value::is_null);
 }
 
 #[test]
-fn without_hands_the_agent_says_what_is_missing_and_others_are_not_concerned() {
+fn missing_helper_or_permission_is_reported_with_a_remedy() {
     let agent = Agent::start("pve-1");
     agent.create("north");
     agent.set("hooks/here", json!({"run": "tell", "paths": ["hooks"], "nodes": ["pve-1"]}));
-    fails_with(&agent, "hooks/here", "systemctl enable --now peerage-hands.socket");
+    wait_for_apply_error(&agent, "hooks/here", "systemctl enable --now peerage-hands.socket");
     agent.set("storage/local", json!({"type": "dir", "path": "/mnt/local"}));
-    fails_with(&agent, "storage/local", "systemctl enable --now peerage-hands.socket");
-    let _hands = Hands::beside(&agent, "");
+    wait_for_apply_error(&agent, "storage/local", "systemctl enable --now peerage-hands.socket");
+    let _helper = HelperProcess::start_for(&agent, "");
     agent.set("time", json!({"servers": ["10.0.0.1"]}));
-    fails_with(&agent, "time", "root turns it on with [follow.time]");
+    wait_for_apply_error(&agent, "time", "root turns it on with [follow.time]");
     agent.set("hooks/here", json!({"disable": true}));
     let is_off = |why: &Value| why == "nothing uses it";
     until("it is off", SOON, || agent.why_not_in_use("hooks/here"), is_off);
-    until(
-        "no notice is left",
-        SOON,
-        || agent.status()["notices"].clone(),
-        |n| *n == json!([]),
-    );
+    until("no notice is left", SOON, || agent.status()["notices"].clone(), |n| *n == json!([]));
 }
 
 #[test]
-fn a_host_follows_names_time_and_trust_where_root_turned_that_on() {
+fn host_applies_names_time_and_trust_if_root_enabled_them() {
     let agent = Agent::start("pve-1");
     agent.create("north");
     let certificate = "-----BEGIN CERTIFICATE-----\nMII\n-----END CERTIFICATE-----\n";
@@ -237,87 +238,89 @@ fn a_host_follows_names_time_and_trust_where_root_turned_that_on() {
     let list = "[follow.hosts]\nblock = 'DIR/hosts'\n\
                 [follow.trust]\nfolder = 'DIR/ca'\nrun = ['sh', '-c', 'ls DIR/ca >>DIR/ran']\n\
                 [follow.time]\nfile = 'DIR/time/sources'\nform = 'chrony'\n";
-    let _hands = Hands::beside(&agent, &about(&agent, list));
+    let _helper = HelperProcess::start_for(&agent, &expand_dir(&agent, list));
     // Any change to a section makes the host check whether it should apply it.
     agent.set("hosts", json!({"comment": "x"}));
     agent.set("trust/corp", json!({"comment": "x"}));
     agent.set("time", json!({"comment": "x"}));
 
-    let says_all = |now: &String| {
+    let has_all_lines = |now: &String| {
         ["127.0.0.1 localhost\n", "127.0.0.1 pve-1.example.org pve-1\n", "10.0.0.9 nas\n"]
             .iter()
             .all(|line| now.contains(line))
     };
-    until("the names are there", LATER, || read(&hosts), says_all);
-    says(&trusted.join("peerage-corp.crt"), certificate);
-    says(&agent.file("time/sources"), "server 10.0.0.1 iburst prefer\n");
+    until("the names are there", LATER, || read(&hosts), has_all_lines);
+    wait_for_content(&trusted.join("peerage-corp.crt"), certificate);
+    wait_for_content(&agent.file("time/sources"), "server 10.0.0.1 iburst prefer\n");
     until("it is in force", SOON, || agent.why_not_in_use("trust/corp"), Value::is_null);
     fs::write(trusted.join("own.crt"), certificate).expect("it can be written");
 
     for path in ["trust/old", "hosts", "time"] {
-        agent.cli(&["settings", "unset", path]).exits(0);
+        agent.cli(&["settings", "unset", path]).assert_exit(0);
     }
-    says(&hosts, "127.0.0.1 localhost\n");
+    wait_for_content(&hosts, "127.0.0.1 localhost\n");
     let left = || trusted.join("peerage-old.crt").exists() || agent.file("time/sources").exists();
     until("what is gone is taken away", LATER, left, |left| !left);
     let ran = "peerage-corp.crt\npeerage-old.crt\nown.crt\npeerage-corp.crt\n";
-    says(&agent.file("ran"), ran);
+    wait_for_content(&agent.file("ran"), ran);
 }
 
 #[test]
-fn a_template_that_fails_on_one_node_of_ten_keeps_its_file_there_and_the_node_is_named() {
-    let fleet = Fleet::found(10);
+fn template_failure_on_one_node_keeps_its_file_and_names_it() {
+    let fleet = Fleet::create(10);
     let list =
         format!("{CONF}[command.check]\nrun = ['sh', '-c', '! test -e DIR/broken', '{{file}}']\n");
-    let _hands =
-        Vec::from_iter(fleet.iter().map(|agent| Hands::beside(agent, &about(agent, &list))));
+    let _helper = Vec::from_iter(
+        fleet.iter().map(|agent| HelperProcess::start_for(agent, &expand_dir(agent, &list))),
+    );
     fleet[0].set("app/web", json!({"port": 80}));
     // These nodes share one file system, so each needs a document for its own file.
     for agent in fleet.iter() {
-        let (text, file) = ("{{ setting('app/web').port }}", conf(agent).join("web"));
+        let (text, file) = ("{{ setting('app/web').port }}", conf_dir(agent).join("web"));
         let template =
             json!({"text": text, "file": file, "check": "check", "nodes": [agent.name()]});
         fleet[0].set(&format!("templates/{}", agent.name()), template);
-        says(&file, "80");
+        wait_for_content(&file, "80");
     }
     fs::write(fleet[6].file("broken"), "").expect("it can be written");
 
     fleet[0].set("app/web", json!({"port": 81}));
 
-    fails_with(&fleet[6], "app/web", "stays as it was");
+    wait_for_apply_error(&fleet[6], "app/web", "stays as it was");
     for (n, agent) in fleet.iter().enumerate() {
-        says(&conf(agent).join("web"), if n == 6 { "80" } else { "81" });
+        wait_for_content(&conf_dir(agent).join("web"), if n == 6 { "80" } else { "81" });
     }
     let status = || fleet[0].cli(&["settings", "status", "app/web"]);
-    let told = until("the others have it", LATER, status, |told| told.stderr.contains("9 of 10"));
-    let failed = told.stdout.lines().find(|row| row.contains("stays as it was"));
-    assert!(failed.is_some_and(|row| row.starts_with("pve-7 ")), "{}", told.stdout);
+    let output =
+        until("the others have it", LATER, status, |output| output.stderr.contains("9 of 10"));
+    let failed = output.stdout.lines().find(|row| row.contains("stays as it was"));
+    assert!(failed.is_some_and(|row| row.starts_with("pve-7 ")), "{}", output.stdout);
 }
 
 #[test]
-fn hands_that_were_killed_in_a_hook_or_a_section_run_the_command_again() {
+fn hook_and_section_commands_rerun_after_the_helper_is_killed() {
     let run = "run = ['sh', '-c', 'test -e DIR/go && exec touch DIR/done-$0; echo >>DIR/began; \
                while test -e DIR/began; do sleep 0.1; done'";
     let list = format!(
         "[command.slow]\n{run}, 'hook']\n[follow.time]\nfile = 'DIR/time'\n{run}, 'time']\n"
     );
-    let (agent, mut hands) = handed("pve-1", &list);
+    let (agent, mut helper) = agent_with_helper("pve-1", &list);
     agent.set("time", json!({"servers": ["10.0.0.1"]}));
     agent.set("hooks/slow", json!({"run": "slow", "wait": 0}));
-    says(&agent.file("began"), "\n\n");
+    wait_for_content(&agent.file("began"), "\n\n");
 
-    hands.kill();
+    helper.kill();
     fs::rename(agent.file("began"), agent.file("go")).expect("it is there");
-    hands.start();
+    helper.start();
 
     let done = || ["done-hook", "done-time"].map(|file| agent.file(file).exists());
     until("both are run to their end", LATER, done, |done| *done == [true; 2]);
 }
 
 #[test]
-fn a_thousand_writes_one_after_the_other_are_one_reload_unless_that_may_not_wait() {
-    let (agent, _hands) = handed("pve-1", &format!("{CONF}{TELL}"));
-    let (patient, hasty) = (conf(&agent).join("patient"), conf(&agent).join("hasty"));
+fn write_burst_causes_one_reload_unless_wait_max_is_reached() {
+    let (agent, _helper) = agent_with_helper("pve-1", &format!("{CONF}{RECORDING_COMMAND}"));
+    let (patient, hasty) = (conf_dir(&agent).join("patient"), conf_dir(&agent).join("hasty"));
     let text = "{{ setting('app/web').port }}";
     agent.set("app/web", json!({"port": 0}));
     // A busy machine needs more than a second for these writes, and may pause between two of them.
@@ -326,8 +329,8 @@ fn a_thousand_writes_one_after_the_other_are_one_reload_unless_that_may_not_wait
         json!({"text": text, "file": patient, "reload": "tell", "wait": 3, "wait-max": 600}),
     );
     agent.set("templates/hasty", json!({"text": text, "file": hasty, "wait-max": 1}));
-    says(&agent.file("told"), ".\n");
-    says(&hasty, "0");
+    wait_for_content(&agent.file("told"), ".\n");
+    wait_for_content(&hasty, "0");
 
     let mut port = 0;
     while port < 1000 || read(&hasty) == "0" {
@@ -336,7 +339,7 @@ fn a_thousand_writes_one_after_the_other_are_one_reload_unless_that_may_not_wait
         assert!(port < 100_000, "the hasty template waits for ever");
     }
 
-    says(&patient, &port.to_string());
+    wait_for_content(&patient, &port.to_string());
     until("it is in force", SOON, || agent.why_not_in_use("templates/patient"), Value::is_null);
     assert_eq!(read(&agent.file("told")), ".\n.\n");
 }
@@ -344,8 +347,8 @@ fn a_thousand_writes_one_after_the_other_are_one_reload_unless_that_may_not_wait
 /// A command may have applied a new document before failing, so it must still be notified of the
 /// removal.
 #[test]
-fn a_hook_that_failed_hears_of_a_removal() {
-    let (agent, hands) = handed("pve-1", "[command.tell]\nrun = ['false']\n");
+fn failed_hook_is_notified_of_a_removal() {
+    let (agent, helper) = agent_with_helper("pve-1", "[command.tell]\nrun = ['false']\n");
     agent.set("app/x", json!({"n": 1}));
     agent.set("hooks/app", json!({"run": "tell", "paths": ["app"]}));
     until(
@@ -354,9 +357,9 @@ fn a_hook_that_failed_hears_of_a_removal() {
         || agent.status()["notices"].to_string(),
         |all| all.contains("hooks/app"),
     );
-    agent.cli(&["settings", "unset", "app/x"]).exits(0);
-    hands.list(&about(&agent, TELL));
-    says(&agent.file("told"), "app/x\n.\n");
+    agent.cli(&["settings", "unset", "app/x"]).assert_exit(0);
+    helper.set_allowlist(&expand_dir(&agent, RECORDING_COMMAND));
+    wait_for_content(&agent.file("told"), "app/x\n.\n");
 }
 
 #[cfg(feature = "system")]
@@ -366,17 +369,17 @@ mod system {
     use super::*;
 
     #[test]
-    fn no_setting_does_more_than_root_has_listed() {
-        let (agent, hands) = handed("pve-1", CONF);
-        let folder = conf(&agent);
+    fn settings_cannot_exceed_the_allowlist() {
+        let (agent, helper) = agent_with_helper("pve-1", CONF);
+        let folder = conf_dir(&agent);
         let template = |file: &str| json!({"text": "x\n", "file": agent.file(file)});
         agent.set("app/x", json!({"n": 1}));
         agent.set("hooks/any", json!({"run": "tell", "paths": ["app"]}));
-        fails_with(&agent, "hooks/any", "allows no command tell");
+        wait_for_apply_error(&agent, "hooks/any", "allows no command tell");
         for file in ["other/x", "conf"] {
             agent.set("templates/any", template(file));
             let place = agent.file(file).display().to_string();
-            fails_with(&agent, "templates/any", &format!("allows no file {place}:"));
+            wait_for_apply_error(&agent, "templates/any", &format!("allows no file {place}:"));
         }
         assert!(agent.try_set("templates/any", template("conf/../x")).is_err());
 
@@ -385,22 +388,25 @@ mod system {
         symlink(agent.file("mine"), folder.join("link")).expect("it can be made");
         symlink(agent.file(""), folder.join("up")).expect("it can be made");
         agent.set("templates/link", template("conf/link"));
-        fails_with(&agent, "templates/link", "it is a link");
+        wait_for_apply_error(&agent, "templates/link", "it is a link");
         agent.set("templates/up", template("conf/up/mine"));
-        fails_with(&agent, "templates/up", "conf/up/mine");
+        wait_for_apply_error(&agent, "templates/up", "conf/up/mine");
         assert_eq!(read(&agent.file("mine")), "mine");
 
         // Secrets are written only to directories in which root allows them.
         let set = "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";
-        agent.cli_with(&set.split(' ').collect::<Vec<_>>(), "hunter2").exits(0);
+        agent.cli_with_stdin(&set.split(' ').collect::<Vec<_>>(), "hunter2").assert_exit(0);
         let text = "{{ setting('storage/w1').password|default('none') }}\n";
         let secret = folder.join("secret");
         agent.set("templates/secret", json!({"text": text, "file": secret}));
-        says(&secret, "none\n");
+        wait_for_content(&secret, "none\n");
         agent.set("templates/secret", json!({"secrets": ["storage/w1"]}));
-        fails_with(&agent, "templates/secret", "allows no secrets");
-        hands.list(&about(&agent, &format!("{CONF}secrets = true\n{TELL}")));
-        says(&secret, "hunter2\n");
+        wait_for_apply_error(&agent, "templates/secret", "allows no secrets");
+        helper.set_allowlist(&expand_dir(
+            &agent,
+            &format!("{CONF}secrets = true\n{RECORDING_COMMAND}"),
+        ));
+        wait_for_content(&secret, "hunter2\n");
         assert_eq!(
             fs::metadata(&secret).expect("it is there").permissions().mode() & 0o7777,
             0o600

@@ -8,27 +8,33 @@ use serde_json::json;
 const REFUSED: i32 = 4;
 
 #[test]
-fn only_members_of_one_data_center_meet() {
-    let mut fleet = Fleet::found(2);
-    let stranger = Agent::start("oak-1");
-    stranger.cli(&["meet", &fleet[0].invite(json!({}))]).exits(REFUSED).says(&["join"]);
-    stranger.create("south");
-    let of_another = stranger.invite(json!({}));
-    fleet[0].cli(&["meet", &of_another]).exits(REFUSED).says(&["already", "north"]);
+fn reconnect_requires_members_of_the_same_cluster() {
+    let mut fleet = Fleet::create(2);
+    let outsider = Agent::start("oak-1");
+    outsider
+        .cli(&["meet", &fleet[0].invite(json!({}))])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["join"]);
+    outsider.create("south");
+    let of_another = outsider.invite(json!({}));
+    fleet[0].cli(&["meet", &of_another]).assert_exit(REFUSED).assert_stderr(&["already", "north"]);
     assert_eq!(fleet[0].members().len(), 2);
 
     let own = fleet[0].client().post("invites", &json!({"strict": true})).unwrap();
     let own = own["token"].as_str().unwrap();
-    fleet[0].cli(&["meet", own]).exits(REFUSED).says(&["this very node", "peerage invite"]);
+    fleet[0]
+        .cli(&["meet", own])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["this very node", "peerage invite"]);
     fleet.kill(&[0]);
     let address = format!("127.0.0.1:{}", fleet[0].port().unwrap());
-    fleet[1].cli(&["meet", own]).exits(1).says(&["pve-1", &address]);
-    fleet[1].cli(&["meet", "peerage1-nonsense"]).exits(2);
+    fleet[1].cli(&["meet", own]).assert_exit(1).assert_stderr(&["pve-1", &address]);
+    fleet[1].cli(&["meet", "peerage1-nonsense"]).assert_exit(2);
 }
 
 #[cfg(feature = "system")]
 mod system {
-    use peerage_tests::patience::{LATER, SOON, eventually, until};
+    use peerage_tests::wait::{LATER, SOON, eventually, until};
     use peerage_tests::{Lab, Layout};
     use serde_json::Value;
 
@@ -37,67 +43,78 @@ mod system {
     /// An isolated node must not advise removing all others, which would leave it alone in the
     /// cluster after the link returns.
     #[test]
-    fn a_node_whose_cable_is_out_speaks_of_itself_and_removes_nobody() {
-        let Some(lab) = Lab::built(Layout::of(4)) else { return };
-        let fleet = Fleet::found_in(&lab);
+    fn isolated_node_blames_its_own_link_and_refuses_removals() {
+        let Some(lab) = Lab::build_or_skip(Layout::of(4)) else { return };
+        let fleet = Fleet::create_in(&lab);
 
         lab.cut_link(0, 0);
 
         let notice = until(
             "it says that it is cut off",
             LATER,
-            || message(&fleet[0]),
+            || notice_message(&fleet[0]),
             |message| message.contains("this node reaches nobody; eth0 is down"),
         );
         for (name, state) in [("pve-2", "down"), ("pve-3", "down"), ("pve-4", "down")] {
             until("it misses the others", LATER, || fleet[0].state_of(name), |seen| seen == state);
-            let row = row(&fleet[0], name);
+            let row = member_message(&fleet[0], name);
             assert!(row.starts_with("this node reaches nobody; eth0 is down"), "{row}");
             assert!(!row.contains("remove"), "{row}");
-            let refused = fleet[0].cli(&["remove", name]).exits(REFUSED);
-            refused.says(&["this node reaches nobody; eth0 is down", "for good", "--force"]);
+            let refused = fleet[0].cli(&["remove", name]).assert_exit(REFUSED);
+            refused.assert_stderr(&[
+                "this node reaches nobody; eth0 is down",
+                "for good",
+                "--force",
+            ]);
         }
         let over_http = fleet[0].client().delete("members/pve-2").unwrap_err();
         assert_eq!(over_http.code(), "needs_force", "{notice}");
-        assert!(row(&fleet[0], "pve-1").contains("eth0 is down"));
-        let said = fleet[0].cli(&["status"]).exits(0);
-        said.says(&["this node reaches nobody; eth0 is down", "this host's cable"]);
-        let events = || fleet[0].cli(&["events"]).exits(0).stdout;
-        until("it is an event", SOON, events, |told| told.contains("eth0 is down"));
+        assert!(member_message(&fleet[0], "pve-1").contains("eth0 is down"));
+        let output = fleet[0].cli(&["status"]).assert_exit(0);
+        output.assert_stderr(&["this node reaches nobody; eth0 is down", "this host's cable"]);
+        let events = || fleet[0].cli(&["events"]).assert_exit(0).stdout;
+        until("it is an event", SOON, events, |printed| printed.contains("eth0 is down"));
         // The others blame this node, not themselves.
         fleet[1..].iter().for_each(|agent| {
             let down = || agent.state_of("pve-1");
             until("it is missed", LATER, down, |state| state == "down");
-            assert!(row(agent, "pve-1").contains("`peerage remove` it"), "{}", row(agent, "pve-1"));
-            assert_eq!(message(agent), "");
+            assert!(
+                member_message(agent, "pve-1").contains("`peerage remove` it"),
+                "{}",
+                member_message(agent, "pve-1")
+            );
+            assert_eq!(notice_message(agent), "");
         });
 
         lab.restore_link(0, 0);
 
-        fleet.all_see_all();
-        until("all is well", SOON, || message(&fleet[0]), String::is_empty);
+        fleet.wait_all_alive();
+        until("all is well", SOON, || notice_message(&fleet[0]), String::is_empty);
         assert_eq!(fleet[0].members().len(), 4);
     }
 
     /// The minority side must not treat the majority as dead.
     #[test]
-    fn of_two_sides_only_the_larger_puts_anybody_out_without_being_told_twice() {
-        let Some(mut lab) = Lab::built(Layout::of(5)) else { return };
-        let fleet = Fleet::found_in(&lab);
+    fn only_the_majority_side_removes_members_without_force() {
+        let Some(mut lab) = Lab::build_or_skip(Layout::of(5)) else { return };
+        let fleet = Fleet::create_in(&lab);
 
         lab.partition(&[&[0, 1], &[2, 3, 4]]);
 
         for agent in &fleet[..2] {
             let seen = || agent.status()["members"]["down"].clone();
             until("the larger side is missed", LATER, seen, |down| *down == 3);
-            agent.cli(&["remove", "pve-5"]).exits(REFUSED).says(&["reaches 1 of 4", "--force"]);
-            assert!(message(agent).contains("this node reaches 1 of 4 other members"));
-            assert!(!row(agent, "pve-5").contains("remove"));
+            agent
+                .cli(&["remove", "pve-5"])
+                .assert_exit(REFUSED)
+                .assert_stderr(&["reaches 1 of 4", "--force"]);
+            assert!(notice_message(agent).contains("this node reaches 1 of 4 other members"));
+            assert!(!member_message(agent, "pve-5").contains("remove"));
         }
         let seen = || fleet[2].status()["members"]["down"].clone();
         until("the smaller side is missed", LATER, seen, |down| *down == 2);
-        assert!(row(&fleet[2], "pve-1").contains("`peerage remove` it"));
-        fleet[2].cli(&["remove", "pve-1"]).exits(0);
+        assert!(member_message(&fleet[2], "pve-1").contains("`peerage remove` it"));
+        fleet[2].cli(&["remove", "pve-1"]).assert_exit(0);
 
         lab.heal();
 
@@ -113,11 +130,11 @@ mod system {
 
     /// Without a way to reconnect, each node would see only itself forever.
     #[test]
-    fn a_fleet_whose_addresses_all_change_at_once_meets_again_by_join_information() {
-        let Some(mut lab) = Lab::built(Layout::of(3)) else { return };
-        let mut fleet = Fleet::found_in(&lab);
+    fn renumbered_cluster_reconnects_with_join_information() {
+        let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
+        let mut fleet = Fleet::create_in(&lab);
         fleet[1].set("storages/nas1", json!({"x": 1}));
-        fleet.all_read("storages/nas1", &json!({"x": 1}));
+        fleet.wait_for_fields("storages/nas1", &json!({"x": 1}));
         let ids: Vec<_> = fleet.iter().map(|agent| agent.status()["node"]["id"].clone()).collect();
         fleet.kill(&[0, 1, 2]);
         for host in 0..3_u8 {
@@ -128,10 +145,10 @@ mod system {
             let seen = || agent.status()["members"]["down"].clone();
             until("it misses all others", LATER, seen, |down| *down == 2);
             let other = if agent.name() == "pve-1" { "pve-2" } else { "pve-1" };
-            let said = row(agent, other);
+            let output = member_message(agent, other);
             assert!(
-                ["peerage invite", "peerage reconnect TOKEN"].iter().all(|w| said.contains(w)),
-                "{said}"
+                ["peerage invite", "peerage reconnect TOKEN"].iter().all(|w| output.contains(w)),
+                "{output}"
             );
         }
         fleet[2].set("storages/nas2", json!({"x": 2}));
@@ -139,32 +156,39 @@ mod system {
         // The token need not be able to admit a node, so revoke its invitation.
         let invite = fleet[0].client().post("invites", &json!({"uses": 1})).unwrap();
         let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
-        fleet[0].cli(&["invite", "revoke", id]).exits(0);
-        let met = fleet[1].cli(&["meet", token, "--json"]).exits(0).json();
+        fleet[0].cli(&["invite", "revoke", id]).assert_exit(0);
+        let met = fleet[1].cli(&["meet", token, "--json"]).assert_exit(0).json();
         assert_eq!(met["met"][0]["name"], "pve-1", "{met}");
-        fleet[2].cli(&["join", token, "--yes"]).exits(0).says(&["already", "met pve-1"]);
+        fleet[2]
+            .cli(&["join", token, "--yes"])
+            .assert_exit(0)
+            .assert_stderr(&["already", "met pve-1"]);
 
-        fleet.all_see_all();
-        fleet.all_read("storages/nas1", &json!({"x": 1}));
-        fleet.all_read("storages/nas2", &json!({"x": 2}));
-        fleet.converged();
+        fleet.wait_all_alive();
+        fleet.wait_for_fields("storages/nas1", &json!({"x": 1}));
+        fleet.wait_for_fields("storages/nas2", &json!({"x": 2}));
+        fleet.wait_converged();
         let now: Vec<_> = fleet.iter().map(|agent| agent.status()["node"]["id"].clone()).collect();
         assert_eq!(now, ids, "nobody became another");
         assert!(
-            fleet[1].cli(&["events"]).exits(0).stdout.contains("met pve-1 by Join Information")
+            fleet[1]
+                .cli(&["events"])
+                .assert_exit(0)
+                .stdout
+                .contains("met pve-1 by Join Information")
         );
         // Reconnecting to a connected member succeeds immediately.
-        fleet[1].cli(&["meet", token]).exits(0).says(&["met pve-1 of north"]);
+        fleet[1].cli(&["meet", token]).assert_exit(0).assert_stderr(&["met pve-1 of north"]);
     }
 
     /// Returns the message of the agent's most important notice.
-    fn message(agent: &Agent) -> String {
+    fn notice_message(agent: &Agent) -> String {
         let status = agent.client().get("status").unwrap_or_default();
         status["notice"]["message"].as_str().unwrap_or_default().to_owned()
     }
 
     /// Returns the message in an agent's member list entry for `name`.
-    fn row(agent: &Agent, name: &str) -> String {
+    fn member_message(agent: &Agent, name: &str) -> String {
         let member = eventually("the member is listed", SOON, || {
             let members = agent.members();
             members.into_iter().find(|member| member["name"] == name).ok_or(Value::Null)

@@ -5,13 +5,13 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use peerage_tests::patience::{LATER, until};
-use peerage_tests::{Agent, Fleet, Ran};
+use peerage_tests::wait::{LATER, until};
+use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};
 
 /// Exit code for a startup failure that needs an operator. systemd does not restart the agent after
 /// it.
-const NEEDS_SOMEBODY: i32 = 4;
+const NEEDS_OPERATOR: i32 = 4;
 
 /// Size of a journal record's header, which is followed by its name.
 const HEAD_LEN: usize = 36;
@@ -21,10 +21,10 @@ const META: u8 = 4;
 
 /// The node must not silently drop out of its cluster.
 #[test]
-fn a_flipped_bit_in_the_record_of_the_data_center_is_told_and_costs_nothing() {
-    let mut fleet = Fleet::found(3);
+fn corrupt_cluster_record_is_reported_and_repaired() {
+    let mut fleet = Fleet::create(3);
     fleet[1].set("a/b", json!({"x": 1}));
-    fleet.converged();
+    fleet.wait_converged();
     let id = fleet[1].status()["node"]["id"].clone();
     fleet[1].stop();
     flip_value_of("datacenter", &fleet[1].data().join("journal"));
@@ -33,23 +33,23 @@ fn a_flipped_bit_in_the_record_of_the_data_center_is_told_and_costs_nothing() {
 
     let status = fleet[1].status();
     assert_eq!((&status["node"]["state"], &status["node"]["id"]), (&json!("member"), &id));
-    let said = status["notices"].to_string();
-    assert!(said.contains("which Data Center this node is in was damaged"), "{said}");
+    let notices = status["notices"].to_string();
+    assert!(notices.contains("which Data Center this node is in was damaged"), "{notices}");
     assert!(fleet[1].log().contains("datacenter"), "the journal says so, too");
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     fleet[1].set("a/c", json!({"x": 2}));
-    fleet.all_read("a/c", &json!({"x": 2}));
+    fleet.wait_for_fields("a/c", &json!({"x": 2}));
     fleet[1].stop();
     fleet[1].restart();
     assert!(!fleet[1].status()["notices"].to_string().contains("damaged"), "reported once");
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 }
 
 /// The node must not start with another identity, claim membership, and acknowledge writes that no
 /// other member accepts.
 #[test]
-fn a_key_that_is_damaged_missing_or_another_nodes_stops_the_start_until_it_is_back() {
-    let mut fleet = Fleet::found(2);
+fn damaged_missing_or_foreign_key_prevents_startup() {
+    let mut fleet = Fleet::create(2);
     let short = fleet[1].status()["node"]["id"].as_str().unwrap()[..8].to_owned();
     fleet[0].stop();
     fleet[1].stop();
@@ -65,9 +65,9 @@ fn a_key_that_is_damaged_missing_or_another_nodes_stops_the_start_until_it_is_ba
             Some(content) => fs::write(&path, content).unwrap(),
             None => fs::remove_file(&path).unwrap(),
         }
-        let ended = fleet[1].run_to_end().exits(NEEDS_SOMEBODY);
+        let ended = fleet[1].run_to_end().assert_exit(NEEDS_OPERATOR);
         let whose = format!("pve-2 ({short}), a member of the Data Center north");
-        ended.says(&[
+        ended.assert_stderr(&[
             "node.key",
             word,
             &whose,
@@ -80,34 +80,34 @@ fn a_key_that_is_damaged_missing_or_another_nodes_stops_the_start_until_it_is_ba
 
     fleet[0].restart();
     fleet[1].restart();
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 }
 
 #[test]
-fn a_folder_that_makes_no_node_any_more_is_put_aside_by_a_reset_and_the_host_joins_anew() {
-    let mut fleet = Fleet::found(2);
+fn reset_archives_an_unusable_data_directory_for_a_rejoin() {
+    let mut fleet = Fleet::create(2);
     fleet[0].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
     fleet[1].kill();
     let data = fleet[1].data().to_owned();
     fs::remove_file(data.join("journal")).unwrap();
-    let ended = fleet[1].run_to_end().exits(NEEDS_SOMEBODY);
-    ended.says(&["journal is missing", "pve-2", "north"]);
+    let ended = fleet[1].run_to_end().assert_exit(NEEDS_OPERATOR);
+    ended.assert_stderr(&["journal is missing", "pve-2", "north"]);
 
-    reset(&fleet[1], &data).exits(0).says(&["archived in"]);
+    reset(&fleet[1], &data).assert_exit(0).assert_stderr(&["archived in"]);
 
     fleet[1].restart();
     assert_eq!(fleet[1].status()["datacenter"], Value::Null);
     let state = || fleet[0].state_of("pve-2");
     until("it is found down", LATER, state, |state| state == "down");
     let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet[1].cli(&["join", "--replace", &token, "--yes"]).exits(0);
-    fleet.all_see_all();
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet[1].cli(&["join", "--replace", &token, "--yes"]).assert_exit(0);
+    fleet.wait_all_alive();
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
 #[test]
-fn a_folder_of_an_older_format_is_refused_by_name_and_put_aside_by_a_reset() {
+fn old_format_data_directory_is_refused_and_archived_by_reset() {
     let mut agent = Agent::named("pve-1");
     let data = agent.data().to_owned();
     fs::create_dir_all(&data).unwrap();
@@ -115,10 +115,10 @@ fn a_folder_of_an_older_format_is_refused_by_name_and_put_aside_by_a_reset() {
     fs::write(data.join("node.key"), &key).unwrap();
     fs::write(data.join("journal"), b"peerage-store\0\0\x01").unwrap();
 
-    let ended = agent.run_to_end().exits(NEEDS_SOMEBODY);
+    let ended = agent.run_to_end().assert_exit(NEEDS_OPERATOR);
 
-    ended.says(&["node.key has format 1", "older version", "reset --identity --data-dir"]);
-    reset(&agent, &data).exits(0);
+    ended.assert_stderr(&["node.key has format 1", "older version", "reset --identity --data-dir"]);
+    reset(&agent, &data).assert_exit(0);
     assert_eq!(fs::read_to_string(data.join("node.key.old")).unwrap(), key);
     agent.restart();
     assert_eq!(agent.status()["node"]["state"], "standalone");
@@ -126,7 +126,7 @@ fn a_folder_of_an_older_format_is_refused_by_name_and_put_aside_by_a_reset() {
 
 /// Otherwise the agent could write its PID into the target of such a symlink.
 #[test]
-fn no_file_of_the_data_folder_is_opened_through_a_link() {
+fn data_files_are_never_opened_through_symlinks() {
     for name in ["lock", "node.key", "journal", "node.about"] {
         let mut agent = Agent::start("pve-1");
         agent.stop();
@@ -138,7 +138,7 @@ fn no_file_of_the_data_folder_is_opened_through_a_link() {
         let ended = agent.run_to_end();
 
         assert_ne!(ended.code, 0, "{name}");
-        ended.says(&[name, "follows no symbolic links"]);
+        ended.assert_stderr(&[name, "follows no symbolic links"]);
         assert_eq!(fs::read(&target).unwrap(), before, "{name}");
         fs::remove_file(&path).unwrap();
         fs::rename(&target, &path).unwrap();
@@ -146,7 +146,7 @@ fn no_file_of_the_data_folder_is_opened_through_a_link() {
     }
 }
 
-fn reset(agent: &Agent, data: &Path) -> Ran {
+fn reset(agent: &Agent, data: &Path) -> ProcessOutput {
     agent.cli(&["reset", "--identity", "--yes", "--data-dir", data.to_str().unwrap()])
 }
 

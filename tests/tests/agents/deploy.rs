@@ -2,40 +2,40 @@
 
 use std::fs;
 
-use peerage_tests::hands::Hands;
-use peerage_tests::patience::{LATER, until};
-use peerage_tests::{Agent, Fleet, Ran, binary, command};
+use peerage_tests::helper::HelperProcess;
+use peerage_tests::wait::{LATER, until};
+use peerage_tests::{Agent, Fleet, ProcessOutput, binary, command};
 use serde_json::json;
 
 #[test]
-fn the_unit_starts_the_agent_again_after_any_end_but_a_wrong_configuration() {
+fn unit_restarts_the_agent_except_after_config_errors() {
     let unit = fs::read_to_string(binary::workspace().join("deploy/peerage.service")).unwrap();
-    let says = |key: &str| {
+    let value_of = |key: &str| {
         let value = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         value.unwrap_or_else(|| panic!("no {key} in the unit")).to_owned()
     };
-    assert_eq!(says("Restart"), "always");
-    assert_eq!(says("StartLimitIntervalSec"), "0", "however often");
+    assert_eq!(value_of("Restart"), "always");
+    assert_eq!(value_of("StartLimitIntervalSec"), "0", "however often");
     assert!(!unit.contains("SuccessExitStatus"), "nothing else counts as an end");
 
     // The unit treats two exit codes as final: a bad configuration, and a data directory that needs
     // an operator.
-    let exits = says("RestartPreventExitStatus");
+    let exits = value_of("RestartPreventExitStatus");
     let exits: Vec<i32> = exits.split(' ').map(|exit| exit.parse().unwrap()).collect();
-    let [is_final, needs_somebody] = exits[..] else { panic!("{exits:?}") };
-    assert_eq!(needs_somebody, 4);
+    let [is_final, needs_operator] = exits[..] else { panic!("{exits:?}") };
+    assert_eq!(needs_operator, 4);
     for wrong in
         ["lisen = '[::]:4747'", "advertise = ['0.0.0.0']", "log = 'peerage=loud'", "group ="]
     {
         let ran = Agent::named("pve-1").config(wrong).run_to_end();
         assert_eq!(ran.code, is_final, "{wrong}: {}", ran.stderr);
     }
-    let ran = Agent::named("pve-1").on_data("/dev/null/data".into()).run_to_end();
+    let ran = Agent::named("pve-1").with_data_dir("/dev/null/data".into()).run_to_end();
     assert_ne!(ran.code, is_final, "a disk may be repaired: {}", ran.stderr);
 }
 
 #[test]
-fn the_example_config_shows_every_key_with_its_default() {
+fn example_config_shows_every_key_with_its_default() {
     let example = fs::read_to_string(binary::workspace().join("deploy/peerage.toml")).unwrap();
     assert!(
         example.lines().all(|line| line.is_empty() || line.starts_with('#')),
@@ -54,14 +54,14 @@ fn the_example_config_shows_every_key_with_its_default() {
     fs::write(file.path(), &offered).unwrap();
     let mut show = command::peerage();
     show.args(["config", "show", "--config"]).arg(file.path());
-    let shown = Ran::run(&mut show, "").exits(0).stdout;
+    let shown = ProcessOutput::run(&mut show, "").assert_exit(0).stdout;
     for key in offered.lines().filter_map(|line| line.split_once(" =")).map(|(key, _)| key) {
         assert!(shown.contains(key), "{key:?} is not in {shown}");
     }
 }
 
 #[test]
-fn the_links_of_the_example_config_are_taken_as_they_stand() {
+fn example_config_links_are_valid() {
     let example = fs::read_to_string(binary::workspace().join("deploy/peerage.toml")).unwrap();
     // The indented lines are complete example tables.
     let tables: Vec<&str> = example.lines().filter_map(|line| line.strip_prefix("#    ")).collect();
@@ -69,7 +69,7 @@ fn the_links_of_the_example_config_are_taken_as_they_stand() {
     fs::write(file.path(), tables.join("\n")).unwrap();
     let mut show = command::peerage();
     show.args(["config", "show", "--json", "--config"]).arg(file.path());
-    let shown = Ran::run(&mut show, "").exits(0).json();
+    let shown = ProcessOutput::run(&mut show, "").assert_exit(0).json();
     let links = shown.as_array().unwrap().iter().find(|setting| setting["key"] == "link").unwrap();
     assert_eq!(links["value"], json!(["10.0.1.5@1 (storage)", "pve-1.example.org:4747@2"]));
 }
@@ -80,7 +80,7 @@ fn log_filter_of_the_example_config_selects_the_mesh() {
     let filter = "info,peerage::mesh=debug";
     assert!(example.contains(filter));
     let first = Agent::named("pve-1").config(&format!("log = {filter:?}"));
-    let fleet = Fleet::found_of(vec![first, Agent::named("pve-2")]);
+    let fleet = Fleet::create_from(vec![first, Agent::named("pve-2")]);
     let debug_lines = || -> Vec<String> {
         fleet[0].log().lines().filter(|line| line.contains(" DEBUG ")).map(str::to_owned).collect()
     };
@@ -90,13 +90,13 @@ fn log_filter_of_the_example_config_selects_the_mesh() {
 
 /// A limit below an agent's legitimate use would kill a healthy agent after every start.
 #[test]
-fn the_units_bounds_are_above_what_an_agent_takes() {
+fn unit_limits_exceed_the_agents_resource_use() {
     let unit = fs::read_to_string(binary::workspace().join("deploy/peerage.service")).unwrap();
-    let says = |key: &str| {
+    let value_of = |key: &str| {
         let value = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         value.unwrap_or_else(|| panic!("no {key} in the unit")).to_owned()
     };
-    let memory = says("MemoryMax").strip_suffix('M').unwrap().parse::<u64>().unwrap();
+    let memory = value_of("MemoryMax").strip_suffix('M').unwrap().parse::<u64>().unwrap();
     // Sum the sizes listed in the unit's comment.
     let figure = |line: &str| -> Option<u64> {
         let (figure, rest) = line.strip_prefix('#')?.trim_start().split_once(' ')?;
@@ -105,7 +105,7 @@ fn the_units_bounds_are_above_what_an_agent_takes() {
     let all: u64 = unit.lines().filter_map(figure).sum();
     assert!(all > 1000 && memory * 1_048_576 >= all * 3 / 2 * 1_000_000, "{memory} M for {all} MB");
 
-    let tasks: u32 = says("TasksMax").parse().unwrap();
+    let tasks: u32 = value_of("TasksMax").parse().unwrap();
     let agent = Agent::start("pve-1");
     agent.create("north");
     for n in 0..20 {
@@ -118,7 +118,7 @@ fn the_units_bounds_are_above_what_an_agent_takes() {
 }
 
 #[test]
-fn the_example_of_what_root_lists_is_taken_as_it_stands() {
+fn example_helper_allowlist_is_valid() {
     let example = fs::read_to_string(binary::workspace().join("deploy/hands.toml")).unwrap();
     assert!(
         example.lines().all(|line| line.is_empty() || line.starts_with('#')),
@@ -127,9 +127,9 @@ fn the_example_of_what_root_lists_is_taken_as_it_stands() {
     let tables: Vec<&str> = example.lines().filter_map(|line| line.strip_prefix("#    ")).collect();
     let agent = Agent::start("pve-1");
     agent.create("north");
-    let _hands = Hands::beside(&agent, &tables.join("\n"));
+    let _helper = HelperProcess::start_for(&agent, &tables.join("\n"));
     agent.set("hooks/any", json!({"run": "check-nginx", "wait": 0}));
-    let why = || agent.cli(&["settings", "status", "hooks/any", "--json"]).exits(0).stdout;
+    let why = || agent.cli(&["settings", "status", "hooks/any", "--json"]).assert_exit(0).stdout;
     // The allowlist is accepted even if nginx is not installed here.
     let is_run =
         |why: &String| why.contains("\"why\":null") || why.contains("the command check-nginx");
@@ -150,7 +150,7 @@ mod system {
         [("peerage.service", "20"), ("peerage-hands.service", "45")];
 
     #[test]
-    fn the_units_are_valid_and_hardened() {
+    fn units_are_valid_and_hardened() {
         require_programs(&["systemd-analyze"]);
         // The binary is not installed here, so build a fake root directory that contains it.
         let root = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
@@ -179,14 +179,15 @@ mod system {
 
         let mut verify = Command::new("systemd-analyze");
         verify.args(["verify", "--man=no", "--root"]).arg(root.path()).args(units);
-        let verified = Ran::run(&mut verify, "").exits(0);
+        let verified = ProcessOutput::run(&mut verify, "").assert_exit(0);
         assert_eq!((verified.stdout.as_str(), verified.stderr.as_str()), ("", ""), "it is clean");
 
         for (unit, exposure_max) in EXPOSURES_MAX {
             let mut security = Command::new("systemd-analyze");
             security.args(["security", "--offline=true", "--threshold", exposure_max]);
             let judged =
-                Ran::run(security.arg(at("usr/lib/systemd/system").join(unit)), "").exits(0);
+                ProcessOutput::run(security.arg(at("usr/lib/systemd/system").join(unit)), "")
+                    .assert_exit(0);
             eprintln!("{}", judged.stdout.lines().last().unwrap_or_default());
         }
     }

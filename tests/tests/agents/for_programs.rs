@@ -5,13 +5,13 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use peerage_tests::pages::secure_with;
-use peerage_tests::patience::SOON;
+use peerage_tests::https::connect_with_alpn;
+use peerage_tests::wait::SOON;
 use peerage_tests::{Agent, http2};
 use serde_json::{Value, json};
 
 #[test]
-fn a_stream_ends_by_itself_where_its_reader_asks_for_it() {
+fn stream_ends_at_the_requested_limit_or_duration() {
     let agent = Agent::start("pve-1");
     agent.create("north");
     for n in 0..3 {
@@ -29,19 +29,19 @@ fn a_stream_ends_by_itself_where_its_reader_asks_for_it() {
 }
 
 #[test]
-fn a_method_that_a_path_does_not_have_is_answered_with_those_that_it_has() {
+fn unsupported_method_gets_405_with_allow_header() {
     let agent = Agent::start("pve-1");
     for (path, methods) in [("status", "GET,HEAD"), ("members/x", "PATCH,DELETE")] {
-        let answer = agent.client().ask("PUT", path, None).unwrap();
+        let answer = agent.client().request("PUT", path, None).unwrap();
         assert_eq!(answer.status, 405, "{path}");
         assert_eq!(answer.headers["allow"], methods, "{path}");
     }
 }
 
 #[test]
-fn the_page_for_programs_names_every_operation_of_the_document() {
+fn api_page_lists_every_openapi_operation() {
     let agent = Agent::start("pve-1");
-    let page = agent.client().ask("GET", "/api", None).unwrap().body;
+    let page = agent.client().request("GET", "/api", None).unwrap().body;
     let document = agent.client().get("openapi.json").unwrap();
     let paths = document["paths"].as_object().unwrap();
     for (path, methods) in paths {
@@ -58,18 +58,19 @@ fn the_page_for_programs_names_every_operation_of_the_document() {
 /// Some clients, such as curl 7.88, lose the response if the server resets the stream because it
 /// did not read the request body.
 #[test]
-fn an_answer_over_http_2_comes_whole_although_nobody_reads_the_body_of_its_request() {
+fn http2_stream_is_not_reset_if_the_request_body_is_unread() {
     let agent = Agent::start("pve-1");
-    let mut stream = secure_with(&agent, Ipv4Addr::LOCALHOST, b"h2").unwrap();
+    let mut stream = connect_with_alpn(&agent, Ipv4Addr::LOCALHOST, b"h2").unwrap();
     stream.write_all(&http2::post("/api/v1/access/groups")).unwrap();
     let mut frames = Vec::new();
-    let is_end = |frame: &http2::Frame| frame.of_request && frame.flags & http2::END_STREAM != 0;
+    let is_end =
+        |frame: &http2::Frame| frame.is_stream_frame && frame.flags & http2::END_STREAM != 0;
     while !frames.last().is_some_and(is_end) {
-        frames.push(http2::read(&mut stream).unwrap());
+        frames.push(http2::read_frame(&mut stream).unwrap());
     }
     stream.write_all(&http2::body_and_ping(b"{}")).unwrap();
     while !frames.last().is_some_and(|frame| frame.is_pong) {
-        frames.push(http2::read(&mut stream).unwrap());
+        frames.push(http2::read_frame(&mut stream).unwrap());
     }
     assert!(frames.iter().all(|frame| frame.kind != http2::RST_STREAM), "{frames:?}");
 }
@@ -82,18 +83,18 @@ mod system {
     use std::process::{Command, Stdio};
     use std::{fs, io, thread};
 
-    use peerage_tests::patience::LATER;
+    use peerage_tests::wait::LATER;
     use peerage_tests::{Fleet, eventually, require_programs};
 
     use super::*;
 
     /// Timeout for the schemathesis run, in seconds.
-    const EXPLORING_MAX: &str = "240";
+    const SCHEMATHESIS_TIMEOUT: &str = "240";
 
     /// Calls every operation with valid and invalid input. Any undocumented response or server
     /// error fails the test.
     #[test]
-    fn the_agent_answers_as_its_openapi_document_says() {
+    fn responses_match_the_openapi_document() {
         require_programs(&["schemathesis"]);
         let agent = Agent::start("pve-1");
         agent.create("north");
@@ -103,12 +104,12 @@ mod system {
         // Without these limits, a stream or a wait would last as long as the generated value says.
         let config = "[parameters]\n\"query.for\" = \"500ms\"\n\"query.timeout\" = \"1s\"\n";
         fs::write(folder.path().join("schemathesis.toml"), config).unwrap();
-        let port = forwarded(&agent.socket());
+        let port = forward_tcp(&agent.socket());
 
         let mut explore = Command::new("timeout");
         explore
             .current_dir(folder.path())
-            .args([EXPLORING_MAX, "schemathesis", "--no-color", "run"])
+            .args([SCHEMATHESIS_TIMEOUT, "schemathesis", "--no-color", "run"])
             .arg(format!("http://127.0.0.1:{port}/api/v1/openapi.json"))
             .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "30"])
             // The agent may refuse well-formed input, and the socket needs no authentication.
@@ -120,28 +121,28 @@ mod system {
             .args(["--exclude-operation-id", "Leave", "--exclude-operation-id", "ResetIdentity"]);
         let explored = explore.output().unwrap();
 
-        let said = String::from_utf8_lossy(&explored.stdout);
-        assert!(explored.status.success(), "{said}{}", String::from_utf8_lossy(&explored.stderr));
+        let output = String::from_utf8_lossy(&explored.stdout);
+        assert!(explored.status.success(), "{output}{}", String::from_utf8_lossy(&explored.stderr));
         assert_eq!(agent.status()["datacenter"]["id"], datacenter, "it was a member to the end");
     }
 
     #[test]
-    fn prometheus_takes_the_metrics() {
-        let fleet = Fleet::found(2);
+    fn metrics_pass_promtool() {
+        let fleet = Fleet::create(2);
         fleet[0].set("storages/nas1", json!({"size": 3}));
         let scraped = || {
-            let answer = fleet[0].client().ask("GET", "/metrics", None).unwrap();
+            let answer = fleet[0].client().request("GET", "/metrics", None).unwrap();
             assert_eq!(answer.status, 200);
             answer.body.as_str().unwrap().to_owned()
         };
-        let says = |line: &str| scraped().lines().any(|said| said == line);
+        let has_line = |line: &str| scraped().lines().any(|output| output == line);
         for line in [
             "peerage_members{state=\"alive\"} 2",
             "peerage_members_in_sync 2",
             "peerage_settings_documents 1",
             "peerage_notices{kind=\"disk\"} 0",
         ] {
-            eventually(line, LATER, || says(line).then_some(()).ok_or_else(scraped));
+            eventually(line, LATER, || has_line(line).then_some(()).ok_or_else(scraped));
         }
         assert!(scraped().contains("\npeerage_member_round_trip_seconds{member="), "{}", scraped());
 
@@ -155,13 +156,13 @@ mod system {
             .unwrap();
         checking.stdin.take().unwrap().write_all(scraped().as_bytes()).unwrap();
         let checked = checking.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&checked.stderr);
-        assert!(checked.status.success() && said.is_empty(), "{said}");
+        let output = String::from_utf8_lossy(&checked.stderr);
+        assert!(checked.status.success() && output.is_empty(), "{output}");
     }
 
     /// Forwards a loopback port to a Unix socket, for a tool that supports only TCP. Returns the
     /// port.
-    fn forwarded(socket: &Path) -> u16 {
+    fn forward_tcp(socket: &Path) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (port, socket) = (listener.local_addr().unwrap().port(), socket.to_owned());
         thread::spawn(move || {

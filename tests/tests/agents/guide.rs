@@ -6,14 +6,14 @@
 use std::fs;
 use std::process::Command;
 
-use peerage_tests::{Agent, Ran, binary};
+use peerage_tests::{Agent, ProcessOutput, binary};
 
 /// Timeout for the commands of one topic, in seconds.
-const TOPIC_MAX: &str = "120";
+const TOPIC_TIMEOUT: &str = "120";
 
 /// Starts the hosts for a topic. They form a cluster, except in the first two topics, which set
 /// that up themselves.
-fn hosts(topic: &str) -> [Agent; 2] {
+fn hosts_for_topic(topic: &str) -> [Agent; 2] {
     let hosts = ["pve-1", "pve-2"].map(Agent::start);
     if topic != "first-steps" {
         hosts[0].create("Home Lab");
@@ -26,7 +26,7 @@ fn hosts(topic: &str) -> [Agent; 2] {
 
 /// Returns the runnable code blocks of a text: whether each is for the second host, and its
 /// commands.
-fn blocks(text: &str) -> Vec<(bool, String)> {
+fn shell_blocks(text: &str) -> Vec<(bool, String)> {
     let mut blocks = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
@@ -40,7 +40,7 @@ fn blocks(text: &str) -> Vec<(bool, String)> {
 }
 
 #[test]
-fn the_commands_of_the_guide_do_what_it_says() {
+fn guide_commands_succeed() {
     let folder = binary::workspace().join("agent/guide");
     let mut topics: Vec<_> =
         fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
@@ -49,11 +49,11 @@ fn the_commands_of_the_guide_do_what_it_says() {
     let mut ran = 0;
     for file in topics {
         let topic = file.file_stem().unwrap().to_str().unwrap().to_owned();
-        let blocks = blocks(&fs::read_to_string(&file).unwrap());
+        let blocks = shell_blocks(&fs::read_to_string(&file).unwrap());
         if blocks.is_empty() {
             continue;
         }
-        let hosts = hosts(&topic);
+        let hosts = hosts_for_topic(&topic);
         let block = |(is_other, commands): &(bool, String)| {
             let socket = hosts[usize::from(*is_other)].socket();
             format!("export PEERAGE_SOCKET={}\n{commands}\n", socket.display())
@@ -63,9 +63,9 @@ fn the_commands_of_the_guide_do_what_it_says() {
         let programs = binary::peerage().parent().unwrap().display().to_string();
         let path = format!("{programs}:{}", std::env::var("PATH").unwrap_or_default());
         let mut bash = Command::new("timeout");
-        bash.args([TOPIC_MAX, "bash", "-euo", "pipefail", "-c", &script]);
+        bash.args([TOPIC_TIMEOUT, "bash", "-euo", "pipefail", "-c", &script]);
         bash.current_dir(home.path()).env("PATH", path);
-        let done = Ran::run(&mut bash, "");
+        let done = ProcessOutput::run(&mut bash, "");
         assert_eq!(done.code, 0, "{topic}: {script}\n{}\n{}", done.stdout, done.stderr);
         ran += blocks.len();
     }

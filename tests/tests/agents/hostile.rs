@@ -7,14 +7,14 @@ use peerage::mesh::{read_frame, write_frame};
 use peerage_proto::id::NodeId;
 use peerage_proto::identity::Keypair;
 use peerage_proto::replica::sync::{
-    FRAME_BYTES_MAX, Have, PushFrame, Seen, SyncFrame, chunks, verified,
+    FRAME_BYTES_MAX, ProvenVector, PushFrame, SyncFrame, SyncSummary, chunks, verify_changes,
 };
-use peerage_proto::replica::{Change, SignedChange, Vector, Writer};
+use peerage_proto::replica::{Change, SignedChange, VersionVector, Writer};
 use peerage_proto::roster::is_admission;
-use peerage_proto::wire::{Refusal, RefusalCode, Start, StreamKind, TwinWord};
-use peerage_tests::hostile::{Hostile, Manner, signed};
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_proto::wire::{BootId, DuplicateIdentityProof, Refusal, RefusalCode, StreamKind};
+use peerage_tests::compromised::{CompromisedMember, DialPolicy, sign_change};
 use peerage_tests::process::rss_bytes;
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_bytes::ByteBuf;
 use serde_json::json;
@@ -27,7 +27,7 @@ const DIALS: u64 = 6;
 const MORE_BYTES: f64 = 30e6;
 
 /// Maximum write latency while a compromised member floods the node.
-const WRITE_WITHIN: Duration = Duration::from_secs(2);
+const WRITE_LATENCY_MAX: Duration = Duration::from_secs(2);
 
 /// Time after which unmerged frames count as dropped and are pushed again.
 const PUSH_AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -35,34 +35,34 @@ const PUSH_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// A member must not be able to shut other nodes out by claiming that their keys are in use on
 /// another host.
 #[test]
-fn a_member_that_calls_others_copies_puts_none_of_them_out() {
-    let mut fleet = Fleet::found(3);
+fn forged_duplicate_identity_claim_evicts_no_node() {
+    let mut fleet = Fleet::create(3);
     let mut taken = fleet.take(2);
-    let start = |boot| Start { boot, instance: 1 };
+    let start = |boot| BootId { boot, instance: 1 };
     // It cannot sign with the dialling node's key.
-    let word = TwinWord::sign(&Keypair::from_seed([9; 32]), start(1), start(2));
+    let word = DuplicateIdentityProof::sign(&Keypair::from_seed([9; 32]), start(1), start(2));
     let refusal = Refusal::new(RefusalCode::DuplicateIdentity, "another host has your key");
     let refusal = Refusal { evidence: vec![word.encode().into()], ..refusal };
 
-    let hostile = Hostile::takes_over(&mut taken, Manner::Refuses(refusal));
+    let hostile = CompromisedMember::take_over(&mut taken, DialPolicy::Reject(refusal));
 
-    until("the others dial it", LATER, || hostile.dialled(), |dialled| *dialled >= DIALS);
+    until("the others dial it", LATER, || hostile.dial_count(), |dialled| *dialled >= DIALS);
     for agent in fleet.iter() {
         let status = agent.status();
         assert_eq!(status["node"]["state"], "member", "{status}");
     }
     fleet[1].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
 /// Verifying known changes again would stall the agent's only thread, so that honest nodes would be
 /// declared down.
 #[test]
-fn a_member_that_says_the_same_without_end_holds_up_nobody() {
-    let mut fleet = Fleet::found(3);
+fn replay_flood_does_not_stall_other_members() {
+    let mut fleet = Fleet::create(3);
     let mut taken = fleet.take(2);
-    let hostile = Hostile::takes_over(&mut taken, Manner::Welcomes);
-    let frames: Vec<Bytes> = chunks(&hostile.written(6_000))
+    let hostile = CompromisedMember::take_over(&mut taken, DialPolicy::Accept);
+    let frames: Vec<Bytes> = chunks(&hostile.sign_changes(6_000))
         .map(|changes| PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 })
         .map(|frame| frame.encode().into())
         .collect();
@@ -86,14 +86,14 @@ fn a_member_that_says_the_same_without_end_holds_up_nobody() {
         for frame in &frames {
             let _ = hostile.push(frame);
         }
-        hostile.say(StreamKind::Vitals, &noise);
+        hostile.send_to_all(StreamKind::Vitals, &noise);
         let begun = Instant::now();
         fleet[n % 2].set("a/b", json!({"x": n}));
         longest = longest.max(begun.elapsed());
     }
 
     println!("a write took {longest:?} at most");
-    assert!(longest < WRITE_WITHIN, "{longest:?}");
+    assert!(longest < WRITE_LATENCY_MAX, "{longest:?}");
     for (agent, other) in [(&fleet[0], "pve-2"), (&fleet[1], "pve-1")] {
         assert_eq!(agent.state_of(other), "alive");
         assert!(!agent.log().contains(&format!("{other} down")), "{}", agent.log());
@@ -103,21 +103,22 @@ fn a_member_that_says_the_same_without_end_holds_up_nobody() {
 }
 
 /// Number of frames with unmet dependencies that each member pushes.
-const WAITING: usize = 2_000;
+const BLOCKED_FRAMES: usize = 2_000;
 
 /// Maximum replication latency between honest members during that attack.
-const HEARD_WITHIN: Duration = Duration::from_millis(500);
+const REPLICATION_LATENCY_MAX: Duration = Duration::from_millis(500);
 
 /// Frames that wait for their dependencies must not occupy all slots and block other members'
 /// changes.
 #[test]
-fn members_whose_changes_wait_hold_up_no_change_of_another() {
-    let mut fleet = Fleet::found(4);
+fn blocked_frames_do_not_delay_other_members_changes() {
+    let mut fleet = Fleet::create(4);
     let mut taken = [fleet.take(3), fleet.take(2)];
-    let hostile = taken.each_mut().map(|agent| Hostile::takes_over(agent, Manner::Welcomes));
+    let hostile =
+        taken.each_mut().map(|agent| CompromisedMember::take_over(agent, DialPolicy::Accept));
     for member in &hostile {
         // Sign first: once connected, a member that answers no probes is soon declared down.
-        let changes = member.written(WAITING);
+        let changes = member.sign_changes(BLOCKED_FRAMES);
         member.connect();
         for change in changes {
             let changes = vec![ByteBuf::from(change.bytes().to_vec())];
@@ -137,19 +138,19 @@ fn members_whose_changes_wait_hold_up_no_change_of_another() {
     }
 
     println!("a change was heard within {longest:?}");
-    assert!(longest < HEARD_WITHIN, "{longest:?}");
+    assert!(longest < REPLICATION_LATENCY_MAX, "{longest:?}");
 }
 
 /// One member that opens idle sync sessions must not prevent the others from syncing with a node.
 #[test]
-fn a_member_that_holds_sessions_keeps_no_other_from_one() {
-    let mut fleet = Fleet::found(3);
+fn idle_sync_sessions_do_not_starve_other_members() {
+    let mut fleet = Fleet::create(3);
     let mut taken = [fleet.take(2), fleet.take(1)];
     let [holder, other] =
-        taken.each_mut().map(|agent| Hostile::takes_over(agent, Manner::Welcomes));
-    let node = id(&fleet[0]);
-    let begins = |member: &Hostile| {
-        member.run(async {
+        taken.each_mut().map(|agent| CompromisedMember::take_over(agent, DialPolicy::Accept));
+    let node = node_id(&fleet[0]);
+    let begins = |member: &CompromisedMember| {
+        member.block_on(async {
             let (send, mut recv) = member.mesh().open(node, StreamKind::Sync).await.ok()?;
             let first = timeout(SOON, read_frame(&mut recv, FRAME_BYTES_MAX)).await;
             // The node sends the first frame, unless it refuses the session.
@@ -167,27 +168,29 @@ fn a_member_that_holds_sessions_keeps_no_other_from_one() {
 /// A compromised founder signs settings with the same dots as the admissions that it wrote. This
 /// equivocation must not erase the roster.
 #[test]
-fn a_founder_that_signs_its_first_changes_anew_puts_nobody_out_and_all_name_it() {
-    let mut fleet = Fleet::found(3);
-    fleet.converged();
-    let hostile = Hostile::takes_over(&mut fleet.take(0), Manner::Welcomes);
+fn equivocating_founder_is_reported_and_evicts_no_member() {
+    let mut fleet = Fleet::create(3);
+    fleet.wait_converged();
+    let hostile = CompromisedMember::take_over(&mut fleet.take(0), DialPolicy::Accept);
     hostile.connect();
-    let draft = Change::clone(&hostile.written(1)[0]);
-    let own = session(&hostile, &fleet[0], Vector::default());
+    let draft = Change::clone(&hostile.sign_changes(1)[0]);
+    let own = run_sync_session(&hostile, &fleet[0], VersionVector::default());
     let own = own.iter().filter(|change| change.dot.writer.node == hostile.key().node_id());
-    let twin = |first: &SignedChange| {
+    let conflicting = |first: &SignedChange| {
         let other = |n: u32| {
-            let mut twin = draft.clone();
-            twin.path = format!("twins/{}/{n}", first.dot.seq).parse().expect("a path");
-            (twin.dot, twin.before) = (first.dot, first.before);
-            signed(&twin, hostile.key())
+            let mut conflicting = draft.clone();
+            conflicting.path = format!("twins/{}/{n}", first.dot.seq).parse().expect("a path");
+            (conflicting.dot, conflicting.before) = (first.dot, first.before);
+            sign_change(&conflicting, hostile.key())
         };
-        let wins = |twin: &ByteBuf| {
-            verified(vec![twin.clone()]).expect("it is signed")[0].hash() < first.hash()
+        let wins = |conflicting: &ByteBuf| {
+            verify_changes(vec![conflicting.clone()]).expect("it is signed")[0].hash()
+                < first.hash()
         };
         (0..).map(other).find(wins).expect("one of them wins")
     };
-    let changes: Vec<ByteBuf> = own.filter(|change| is_admission(change)).map(twin).collect();
+    let changes: Vec<ByteBuf> =
+        own.filter(|change| is_admission(change)).map(conflicting).collect();
     assert_eq!(changes.len(), 3);
 
     assert!(hostile.push(
@@ -208,25 +211,29 @@ fn a_founder_that_signs_its_first_changes_anew_puts_nobody_out_and_all_name_it()
     fleet.push(newcomer);
     fleet.iter().for_each(names_it);
     fleet[1].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
-    fleet[2].cli(&["remove", "pve-1", "--force"]).exits(0);
-    fleet.converged();
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
+    fleet[2].cli(&["remove", "pve-1", "--force"]).assert_exit(0);
+    fleet.wait_converged();
 }
 
 #[test]
-fn a_member_that_claims_changes_which_nobody_signed_is_named() {
-    let mut fleet = Fleet::found(2);
-    let hostile = Hostile::takes_over(&mut fleet.take(1), Manner::Welcomes);
-    let writer = Writer { node: id(&fleet[0]), incarnation: 7 };
-    session(&hostile, &fleet[0], Vector::from(vec![(writer, 1 << 50)]));
+fn member_claiming_unsigned_changes_is_reported() {
+    let mut fleet = Fleet::create(2);
+    let hostile = CompromisedMember::take_over(&mut fleet.take(1), DialPolicy::Accept);
+    let writer = Writer { node: node_id(&fleet[0]), incarnation: 7 };
+    run_sync_session(&hostile, &fleet[0], VersionVector::from(vec![(writer, 1 << 50)]));
     until("it is named", SOON, || fleet[0].log(), |log| log.contains("pve-2 claims changes"));
 }
 
 /// Runs a sync session in which the member sends no changes and claims to have seen `vector`.
 /// Returns the changes received.
-fn session(member: &Hostile, agent: &Agent, vector: Vector) -> Vec<SignedChange> {
-    let node = id(agent);
-    member.run(async {
+fn run_sync_session(
+    member: &CompromisedMember,
+    agent: &Agent,
+    vector: VersionVector,
+) -> Vec<SignedChange> {
+    let node = node_id(agent);
+    member.block_on(async {
         let (mut send, mut recv) =
             member.mesh().open(node, StreamKind::Sync).await.expect("it is a member");
         let mut changes = Vec::new();
@@ -235,14 +242,14 @@ fn session(member: &Hostile, agent: &Agent, vector: Vector) -> Vec<SignedChange>
         {
             let answer = match SyncFrame::decode(&frame).expect("it reads") {
                 SyncFrame::Have(have) => {
-                    SyncFrame::Have(Have { vector: Vector::default(), ..have })
+                    SyncFrame::Have(SyncSummary { vector: VersionVector::default(), ..have })
                 }
                 SyncFrame::Changes(more) => {
-                    changes.extend(verified(more).expect("they are signed"));
+                    changes.extend(verify_changes(more).expect("they are signed"));
                     continue;
                 }
                 SyncFrame::Done(_) => {
-                    SyncFrame::Done(Seen { vector: vector.clone(), tallies: Vec::new() })
+                    SyncFrame::Done(ProvenVector { vector: vector.clone(), tallies: Vec::new() })
                 }
                 same => same,
             };
@@ -254,7 +261,7 @@ fn session(member: &Hostile, agent: &Agent, vector: Vector) -> Vec<SignedChange>
     })
 }
 
-fn id(agent: &Agent) -> NodeId {
+fn node_id(agent: &Agent) -> NodeId {
     let id = agent.status()["node"]["id"].as_str().map(str::parse);
     id.expect("a node has an id").expect("the id reads")
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -12,92 +12,94 @@ use serde_json::{Value, json};
 const REFUSED: i32 = 4;
 
 #[test]
-fn a_copied_disk_is_refused_while_the_original_goes_on_undisturbed() {
-    let mut fleet = Fleet::found(3);
-    let mut copy = copied(&mut fleet, 2);
-    fleet.all_see_all();
-    let before = told_of(&fleet[0], "pve-3");
+fn cloned_disk_is_refused_and_original_is_unaffected() {
+    let mut fleet = Fleet::create(3);
+    let mut copy = clone_node(&mut fleet, 2);
+    fleet.wait_all_alive();
+    let before = event_messages(&fleet[0], "pve-3");
     let boot = fleet[2].status()["boot"].clone();
 
     copy.restart();
 
-    let status = refused(&copy);
+    let status = wait_until_refused(&copy);
     let notice = &status["notice"];
     let message = notice["message"].as_str().unwrap();
     let original = format!("127.0.0.1:{}", fleet[2].port().unwrap());
     assert!(message.contains("node.key") && message.contains(&original), "{message}");
     assert!(notice["hint"].as_str().unwrap().contains("peerage reset --identity"), "{notice}");
-    copy.cli(&["settings", "set", "a/b", "x=1"]).exits(REFUSED).says(&["node.key", "reset"]);
+    copy.cli(&["settings", "set", "a/b", "x=1"])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["node.key", "reset"]);
     for command in [["create", "south"].as_slice(), &["leave"]] {
-        copy.cli(command).exits(REFUSED).says(&["node.key", "reset"]);
+        copy.cli(command).assert_exit(REFUSED).assert_stderr(&["node.key", "reset"]);
     }
     assert!(copy.log().contains("node.key"), "the journal says so, too");
     // No member mistook the clone for the original.
     fleet[2].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
-    fleet.all_see_all();
-    assert_eq!(told_of(&fleet[0], "pve-3"), before);
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
+    fleet.wait_all_alive();
+    assert_eq!(event_messages(&fleet[0], "pve-3"), before);
     assert_eq!(
         (fleet[2].status()["boot"].clone(), fleet[2].status()["notice"].clone()),
         (boot, Value::Null)
     );
 
-    let reset = copy.cli(&["reset", "--identity", "--yes"]).exits(0);
-    reset.says(&["new node", "old key"]);
+    let reset = copy.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
+    reset.assert_stderr(&["new node", "old key"]);
 
     let status = copy.status();
     assert_eq!((&status["node"]["state"], &status["notice"]), (&json!("standalone"), &Value::Null));
     assert!(copy.data().join("backup").exists(), "what it had is kept");
     let token = fleet[0].invite(json!({"uses": "any"}));
-    copy.cli(&["join", &token, "--name", "pve-4", "--yes"]).exits(0);
+    copy.cli(&["join", &token, "--name", "pve-4", "--yes"]).assert_exit(0);
     fleet.push(copy);
-    fleet.all_see_all();
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet.wait_all_alive();
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
 /// Otherwise a restarted clone could take over while the original is down, and the original would
 /// be refused on its return.
 #[test]
-fn a_copy_that_was_refused_stays_refused_until_it_takes_another_identity() {
-    let mut fleet = Fleet::found(3);
-    let mut copy = copied(&mut fleet, 2);
+fn clone_stays_refused_until_identity_reset() {
+    let mut fleet = Fleet::create(3);
+    let mut copy = clone_node(&mut fleet, 2);
     copy.restart();
-    refused(&copy);
+    wait_until_refused(&copy);
     copy.stop();
     fleet.kill(&[2]);
-    fleet.all_see("pve-3", &["down"], LATER);
+    fleet.wait_for_state("pve-3", &["down"], LATER);
 
     copy.restart();
 
     let status = copy.status();
     assert_eq!(status["node"]["state"], "refused", "{status}");
-    let write = copy.cli(&["settings", "set", "a/b", "x=1"]).exits(REFUSED);
-    write.says(&["node.key", "reset --identity", "join --replace"]);
+    let write = copy.cli(&["settings", "set", "a/b", "x=1"]).assert_exit(REFUSED);
+    write.assert_stderr(&["node.key", "reset --identity", "join --replace"]);
     fleet[2].restart();
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     assert_eq!(fleet[2].status()["notice"], Value::Null);
     assert_eq!(copy.status()["node"]["state"], "refused");
 
     // The original is gone for good, and the copy is the one to stay.
     fleet.kill(&[2]);
     let _original = fleet.take(2);
-    fleet.all_see("pve-3", &["down"], LATER);
+    fleet.wait_for_state("pve-3", &["down"], LATER);
     let token = fleet[0].invite(json!({"uses": "any"}));
-    copy.cli(&["reset", "--identity", "--yes"]).exits(0);
+    copy.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
     assert_eq!(copy.status()["notice"], Value::Null);
-    alive(&fleet[0], 2);
-    copy.cli(&["join", "--replace", &token, "--yes"]).exits(0);
+    wait_for_alive_count(&fleet[0], 2);
+    copy.cli(&["join", "--replace", &token, "--yes"]).assert_exit(0);
     assert_eq!(copy.status()["node"]["name"], "pve-3");
     fleet.push(copy);
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 }
 
 /// The third-party member sees the clone either at the same time as the original or before it.
 #[test]
-fn of_two_copies_that_nobody_saw_start_the_later_is_refused() {
+fn later_clone_is_refused_when_both_started_unobserved() {
     for copy_is_met_first in [false, true] {
-        let mut fleet = Fleet::found(2);
-        let mut copy = copied(&mut fleet, 1);
+        let mut fleet = Fleet::create(2);
+        let mut copy = clone_node(&mut fleet, 1);
         fleet.kill(&[0]);
         copy.restart();
         if copy_is_met_first {
@@ -111,35 +113,35 @@ fn of_two_copies_that_nobody_saw_start_the_later_is_refused() {
             until("the copy is met", LATER, state, |state| state == "alive");
             fleet[1].resume();
         }
-        refused(&copy);
+        wait_until_refused(&copy);
         fleet[1].set("a/b", json!({"x": 1}));
-        fleet.all_read("a/b", &json!({"x": 1}));
-        fleet.all_see_all();
+        fleet.wait_for_fields("a/b", &json!({"x": 1}));
+        fleet.wait_all_alive();
     }
 }
 
 #[test]
-fn a_host_whose_agent_is_killed_and_started_again_is_no_copy() {
-    let mut fleet = Fleet::found(3);
+fn restart_after_kill_is_not_a_duplicate_identity() {
+    let mut fleet = Fleet::create(3);
     for _ in 0..3 {
         fleet[2].kill();
         fleet[2].restart();
-        fleet.all_see_all();
+        fleet.wait_all_alive();
         assert_eq!(fleet[2].status()["node"]["state"], "member");
     }
 }
 
 #[test]
 fn a_removed_host_joins_again_with_a_new_identity() {
-    let mut fleet = Fleet::found(2);
+    let mut fleet = Fleet::create(2);
     let removed = fleet.take(1);
-    fleet[0].cli(&["remove", "pve-2"]).exits(0);
-    let state = || said(&removed)["node"]["state"].clone();
+    fleet[0].cli(&["remove", "pve-2"]).assert_exit(0);
+    let state = || status_or_null(&removed)["node"]["state"].clone();
     until("it learns of its removal", LATER, state, |state| state == "removed");
     let hint = removed.status()["notice"]["hint"].as_str().unwrap().to_owned();
     assert!(hint.contains("peerage reset --identity"), "{hint}");
 
-    let reset = removed.cli(&["reset", "--identity", "--json"]).exits(0).json();
+    let reset = removed.cli(&["reset", "--identity", "--json"]).assert_exit(0).json();
 
     assert_eq!(removed.status()["node"]["id"], reset["node"]["id"]);
     assert_ne!(reset["was"], reset["node"]["id"]);
@@ -148,29 +150,29 @@ fn a_removed_host_joins_again_with_a_new_identity() {
 }
 
 #[test]
-fn a_member_does_not_slip_away_by_a_new_identity() {
-    let fleet = Fleet::found(2);
+fn member_cannot_reset_identity() {
+    let fleet = Fleet::create(2);
     let before = fleet[1].status()["node"].clone();
 
     fleet[1]
         .cli(&["reset", "--identity", "--yes"])
-        .exits(REFUSED)
-        .says(&["member", "peerage leave"]);
+        .assert_exit(REFUSED)
+        .assert_stderr(&["member", "peerage leave"]);
 
     assert_eq!(fleet[1].status()["node"], before);
-    fleet[1].cli(&["reset"]).exits(2).says(&["--identity"]);
+    fleet[1].cli(&["reset"]).assert_exit(2).assert_stderr(&["--identity"]);
 }
 
 #[test]
-fn the_folder_of_a_stopped_agent_gets_a_new_identity() {
-    let mut fleet = Fleet::found(2);
+fn identity_reset_works_on_stopped_data_dir() {
+    let mut fleet = Fleet::create(2);
     let was = fleet[1].status()["node"]["id"].clone();
     let folder = fleet[1].data().to_str().unwrap().to_owned();
     let reset = ["reset", "--identity", "--yes", "--data-dir", &folder];
-    fleet[1].cli(&reset).exits(1).says(&["another agent"]);
+    fleet[1].cli(&reset).assert_exit(1).assert_stderr(&["another agent"]);
     fleet[1].stop();
 
-    fleet[1].cli(&reset).exits(0);
+    fleet[1].cli(&reset).assert_exit(0);
 
     fleet[1].restart();
     let status = fleet[1].status();
@@ -182,23 +184,23 @@ fn the_folder_of_a_stopped_agent_gets_a_new_identity() {
 /// The Join Information in the node's configuration must not make it rejoin right after its
 /// operator removed it.
 #[test]
-fn who_was_taken_out_and_takes_a_new_identity_joins_only_when_told_to() {
+fn departed_node_does_not_auto_join_after_reset() {
     for is_removed in [false, true] {
-        let fleet = Fleet::found(1);
+        let fleet = Fleet::create(1);
         let token = fleet[0].invite(json!({"uses": "any"}));
         let mut agent = Agent::named("pve-2").args(&["--join", &token]);
         agent.restart();
-        let datacenter = || said(&agent)["datacenter"]["name"].clone();
+        let datacenter = || status_or_null(&agent)["datacenter"]["name"].clone();
         until("it has joined by itself", LATER, datacenter, |name| name == "north");
         if is_removed {
-            fleet[0].cli(&["remove", "pve-2"]).exits(0);
-            let state = || said(&agent)["node"]["state"].clone();
+            fleet[0].cli(&["remove", "pve-2"]).assert_exit(0);
+            let state = || status_or_null(&agent)["node"]["state"].clone();
             until("it learns of its removal", LATER, state, |state| state == "removed");
         } else {
-            agent.cli(&["leave"]).exits(0);
+            agent.cli(&["leave"]).assert_exit(0);
         }
 
-        agent.cli(&["reset", "--identity", "--yes"]).exits(0);
+        agent.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
 
         let log = || agent.log();
         until("it stays out", LATER, log, |log| log.contains("not joining by itself"));
@@ -207,32 +209,35 @@ fn who_was_taken_out_and_takes_a_new_identity_joins_only_when_told_to() {
         assert!(status["notice"]["hint"].as_str().unwrap().contains("join"), "{status}");
         agent.join(&token).expect("a new node can join explicitly");
         assert_eq!(agent.status()["notice"], Value::Null);
-        let seen = || states(&fleet[0], "pve-2");
+        let seen = || member_states(&fleet[0], "pve-2");
         until("it is a member again", LATER, seen, |states| states.contains(&"alive".to_owned()));
     }
 }
 
 #[test]
-fn a_host_installed_anew_takes_its_name_over_once_the_old_one_is_down() {
-    let mut fleet = Fleet::found(3);
+fn reinstalled_host_replaces_down_member() {
+    let mut fleet = Fleet::create(3);
     let token = fleet[0].invite(json!({"uses": "any"}));
     fleet.kill(&[2]);
     let mut old = fleet.take(2);
-    fleet.all_see("pve-3", &["down"], LATER);
-    let anew = Agent::start("pve-3");
-    anew.cli(&["join", &token, "--yes"]).exits(REFUSED).says(&["taken", "--replace"]);
+    fleet.wait_for_state("pve-3", &["down"], LATER);
+    let reinstalled = Agent::start("pve-3");
+    reinstalled
+        .cli(&["join", &token, "--yes"])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["taken", "--replace"]);
 
-    alive(&fleet[0], 2);
-    anew.cli(&["join", &token, "--replace", "--yes"]).exits(0);
+    wait_for_alive_count(&fleet[0], 2);
+    reinstalled.cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
 
-    assert_eq!(anew.status()["node"]["name"], "pve-3");
-    fleet.push(anew);
-    fleet.all_see_all();
+    assert_eq!(reinstalled.status()["node"]["name"], "pve-3");
+    fleet.push(reinstalled);
+    fleet.wait_all_alive();
     for agent in fleet.iter() {
         until(
             "the old one is removed",
             SOON,
-            || states(agent, "pve-3"),
+            || member_states(agent, "pve-3"),
             |states| *states == ["alive", "removed"],
         );
     }
@@ -240,7 +245,7 @@ fn a_host_installed_anew_takes_its_name_over_once_the_old_one_is_down() {
     let status = until(
         "the old node learns of its removal",
         LATER,
-        || said(&old),
+        || status_or_null(&old),
         |status| status["node"]["state"] == "removed",
     );
     let message = status["notice"]["message"].as_str().unwrap();
@@ -248,51 +253,51 @@ fn a_host_installed_anew_takes_its_name_over_once_the_old_one_is_down() {
 }
 
 #[test]
-fn the_name_of_a_member_that_is_alive_is_not_taken_over() {
-    let fleet = Fleet::found(3);
+fn live_member_cannot_be_replaced() {
+    let fleet = Fleet::create(3);
     let token = fleet[0].invite(json!({"uses": "any"}));
-    let anew = Agent::start("pve-3");
+    let reinstalled = Agent::start("pve-3");
     let address = format!("127.0.0.1:{}", fleet[2].port().unwrap());
 
     for name in ["pve-3", "pve-1"] {
-        let refused = anew.cli(&["join", &token, "--replace", "--name", name, "--yes"]);
-        refused.exits(REFUSED).says(&[name, "not gone"]);
+        let refused = reinstalled.cli(&["join", &token, "--replace", "--name", name, "--yes"]);
+        refused.assert_exit(REFUSED).assert_stderr(&[name, "not gone"]);
     }
-    let refused = anew.client().post("join", &json!({"token": token, "replace": true}));
-    refused.unwrap_err().says(&["pve-3", "alive", &address]);
+    let refused = reinstalled.client().post("join", &json!({"token": token, "replace": true}));
+    refused.unwrap_err().assert_contains(&["pve-3", "alive", &address]);
 
-    assert_eq!(anew.status()["datacenter"], Value::Null);
-    fleet.all_see_all();
-    assert_eq!(states(&fleet[1], "pve-3"), ["alive"]);
+    assert_eq!(reinstalled.status()["datacenter"], Value::Null);
+    fleet.wait_all_alive();
+    assert_eq!(member_states(&fleet[1], "pve-3"), ["alive"]);
 }
 
 #[test]
-fn a_host_installed_anew_takes_its_name_over_unattended() {
-    let mut fleet = Fleet::found(3);
+fn reinstalled_host_replaces_member_unattended() {
+    let mut fleet = Fleet::create(3);
     let token = fleet[0].invite(json!({"uses": "any"}));
     fleet.kill(&[2]);
     let _old = fleet.take(2);
-    fleet.all_see("pve-3", &["down"], LATER);
-    let mut anew = Agent::named("pve-3").args(&["--join", &token, "--replace"]);
+    fleet.wait_for_state("pve-3", &["down"], LATER);
+    let mut reinstalled = Agent::named("pve-3").args(&["--join", &token, "--replace"]);
 
-    anew.restart();
+    reinstalled.restart();
 
-    let datacenter = || anew.status()["datacenter"]["name"].clone();
+    let datacenter = || reinstalled.status()["datacenter"]["name"].clone();
     until("it has joined", LATER, datacenter, |name| name == "north");
-    fleet.push(anew);
-    fleet.all_see_all();
+    fleet.push(reinstalled);
+    fleet.wait_all_alive();
 }
 
 #[test]
-fn who_only_restarts_keeps_its_name_and_place() {
-    let mut fleet = Fleet::found(3);
+fn restarting_member_is_not_replaced() {
+    let mut fleet = Fleet::create(3);
     let token = fleet[0].invite(json!({"uses": "any"}));
     assert!(fleet[2].stop().success());
     let mut old = fleet.take(2);
-    fleet.all_see("pve-3", &["down"], LATER);
-    let mut anew = Agent::named("pve-3").args(&["--join", &token, "--replace"]);
-    anew.restart();
-    let log = || anew.log();
+    fleet.wait_for_state("pve-3", &["down"], LATER);
+    let mut reinstalled = Agent::named("pve-3").args(&["--join", &token, "--replace"]);
+    reinstalled.restart();
+    let log = || reinstalled.log();
     until("the joiner has to wait", LATER, log, |log| {
         log.contains("may not be gone: its agent was stopped")
     });
@@ -300,22 +305,22 @@ fn who_only_restarts_keeps_its_name_and_place() {
     old.restart();
 
     fleet.push(old);
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     until("it gives up", LATER, log, |log| log.contains("joining was refused"));
-    assert_eq!(anew.status()["datacenter"], Value::Null);
-    assert_eq!(states(&fleet[0], "pve-3"), ["alive"]);
+    assert_eq!(reinstalled.status()["datacenter"], Value::Null);
+    assert_eq!(member_states(&fleet[0], "pve-3"), ["alive"]);
 }
 
 /// Waits until `agent` sees `count` members alive, including itself. Suspected members do not
 /// count.
-fn alive(agent: &Agent, count: usize) {
+fn wait_for_alive_count(agent: &Agent, count: usize) {
     let seen = || agent.status()["members"]["alive"].clone();
     until("those that are left show as alive", LATER, seen, |alive| *alive == count);
 }
 
 /// Clones a node's disk to a new, stopped agent and restarts the node. Boot numbers count seconds,
 /// so this waits until the clone would start with a higher one.
-fn copied(fleet: &mut Fleet, node: usize) -> Agent {
+fn clone_node(fleet: &mut Fleet, node: usize) -> Agent {
     fleet[node].stop();
     let copy = Agent::named(&format!("pve-{}", node + 1));
     let disk = copy.file("disk");
@@ -330,22 +335,22 @@ fn copied(fleet: &mut Fleet, node: usize) -> Agent {
 
 /// Waits until the agent reports a duplicate identity, and returns its status.
 #[track_caller]
-fn refused(copy: &Agent) -> Value {
+fn wait_until_refused(copy: &Agent) -> Value {
     until(
         "the copy is refused",
         LATER,
-        || said(copy),
+        || status_or_null(copy),
         |status| status["node"]["state"] == "refused",
     )
 }
 
 /// Returns the agent's status, or null if the request fails while its membership is ending.
-fn said(agent: &Agent) -> Value {
+fn status_or_null(agent: &Agent) -> Value {
     agent.client().get("status").unwrap_or_default()
 }
 
 /// Returns the sorted states of all members called `name`.
-fn states(agent: &Agent, name: &str) -> Vec<String> {
+fn member_states(agent: &Agent, name: &str) -> Vec<String> {
     let members = agent.members();
     let of_name = members.iter().filter(|member| member["name"] == name);
     let mut states: Vec<_> =
@@ -355,19 +360,20 @@ fn states(agent: &Agent, name: &str) -> Vec<String> {
 }
 
 /// Returns the messages of the agent's events about node `name`.
-fn told_of(agent: &Agent, name: &str) -> Vec<String> {
+fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
     let mut events = agent.events("events?follow=false");
-    let mut told = Vec::new();
+    let mut messages = Vec::new();
     while let Some(event) = events.next(SOON) {
         let kind = event.data["kind"].as_str().unwrap_or_default();
         let message = event.data["message"].as_str().unwrap_or_default();
         // An overloaded host may briefly suspect its peers, which then refute the suspicion.
-        let doubt = kind == "suspect" || message.ends_with(" alive: answered");
-        if event.data["node"] == name && !["settings", "duplicate"].contains(&kind) && !doubt {
-            told.push(message.to_owned());
+        let is_suspicion = kind == "suspect" || message.ends_with(" alive: answered");
+        if event.data["node"] == name && !["settings", "duplicate"].contains(&kind) && !is_suspicion
+        {
+            messages.push(message.to_owned());
         }
     }
-    told
+    messages
 }
 
 #[cfg(feature = "system")]
@@ -375,7 +381,7 @@ mod system {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
     use std::path::PathBuf;
 
-    use peerage_tests::skipped;
+    use peerage_tests::report_skip;
 
     use super::*;
 
@@ -384,42 +390,45 @@ mod system {
 
     /// With the package, the agent's user owns the data directory, but root runs the reset.
     #[test]
-    fn root_resets_a_folder_as_its_owner() {
+    fn reset_by_root_preserves_data_dir_owner() {
         if !rustix::process::geteuid().is_root() {
-            return skipped("only root can act as another user");
+            return report_skip("only root can act as another user");
         }
-        let mut fleet = Fleet::found(2);
+        let mut fleet = Fleet::create(2);
         fleet[1].stop();
         let folder = fleet[1].data().to_owned();
         let home = folder.parent().unwrap();
         fs::set_permissions(home, fs::Permissions::from_mode(0o711)).unwrap();
-        give(&folder, NOBODY);
+        chown_recursive(&folder, NOBODY);
 
         let folder_name = folder.to_str().unwrap();
-        fleet[1].cli(&["reset", "--identity", "--yes", "--data-dir", folder_name]).exits(0);
+        fleet[1].cli(&["reset", "--identity", "--yes", "--data-dir", folder_name]).assert_exit(0);
 
-        for path in within(&folder) {
+        for path in walk_dir(&folder) {
             let found = fs::symlink_metadata(&path).unwrap();
             assert_eq!((found.uid(), found.gid()), (NOBODY, NOBODY), "{}", path.display());
         }
         assert!(folder.join("node.key.old").exists());
         // The agent itself never acts as another user.
-        let mut as_root = Agent::named("pve-2").on_data(folder.clone());
-        as_root.run_to_end().exits(1).says(&["belongs to user 65534", "sudo -u '#65534' peerage"]);
-        give(&folder, 0);
+        let mut as_root = Agent::named("pve-2").with_data_dir(folder.clone());
+        as_root
+            .run_to_end()
+            .assert_exit(1)
+            .assert_stderr(&["belongs to user 65534", "sudo -u '#65534' peerage"]);
+        chown_recursive(&folder, 0);
         fleet[1].restart();
         assert_eq!(fleet[1].status()["datacenter"], Value::Null);
     }
 
     /// Recursively changes the owner and group of a directory to `user`.
-    fn give(folder: &Path, user: u32) {
-        for path in within(folder) {
+    fn chown_recursive(folder: &Path, user: u32) {
+        for path in walk_dir(folder) {
             chown(&path, Some(user), Some(user)).unwrap();
         }
     }
 
     /// Returns a directory and all paths below it.
-    fn within(folder: &Path) -> Vec<PathBuf> {
+    fn walk_dir(folder: &Path) -> Vec<PathBuf> {
         let mut found = vec![folder.to_owned()];
         let mut looked_at = 0;
         while let Some(path) = found.get(looked_at).cloned() {
@@ -432,22 +441,24 @@ mod system {
     }
 
     #[test]
-    fn a_seed_that_sees_only_half_replaces_nobody() {
-        let mut fleet = Fleet::found(4);
+    fn seed_that_sees_half_the_members_refuses_replace() {
+        let mut fleet = Fleet::create(4);
         let token = fleet[0].invite(json!({"uses": "any"}));
         let mut gone: Vec<Agent> = (0..2).map(|_| fleet.take(2)).collect();
         gone.iter_mut().for_each(Agent::kill);
         for name in ["pve-3", "pve-4"] {
-            fleet.all_see(name, &["down"], LATER);
+            fleet.wait_for_state(name, &["down"], LATER);
         }
-        let anew = Agent::start("pve-4");
+        let reinstalled = Agent::start("pve-4");
 
-        alive(&fleet[0], 2);
-        let refused = anew.cli(&["join", &token, "--replace", "--yes"]);
-        refused.exits(REFUSED).says(&["sees only 1 of 2 other members", "peerage remove"]);
+        wait_for_alive_count(&fleet[0], 2);
+        let refused = reinstalled.cli(&["join", &token, "--replace", "--yes"]);
+        refused
+            .assert_exit(REFUSED)
+            .assert_stderr(&["sees only 1 of 2 other members", "peerage remove"]);
 
-        fleet[0].cli(&["remove", "pve-3"]).exits(0);
-        alive(&fleet[0], 2);
-        anew.cli(&["join", &token, "--replace", "--yes"]).exits(0);
+        fleet[0].cli(&["remove", "pve-3"]).assert_exit(0);
+        wait_for_alive_count(&fleet[0], 2);
+        reinstalled.cli(&["join", &token, "--replace", "--yes"]).assert_exit(0);
     }
 }

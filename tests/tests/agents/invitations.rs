@@ -6,89 +6,93 @@
 
 use std::fs;
 
-use peerage_tests::patience::LATER;
+use peerage_tests::wait::LATER;
 use peerage_tests::{Agent, Fleet, eventually};
 use serde_json::{Value, json};
 
 #[test]
-fn an_invitation_is_for_one_use_unless_more_are_asked_for() {
+fn invitation_is_single_use_by_default() {
     let agent = Agent::start("pve-1");
     agent.create("north");
     let uses = |args: &[&str]| {
-        let made = agent.cli(&[&["--json", "invite"], args].concat()).exits(0).json();
-        uses_of(&agent, &made)
+        let made = agent.cli(&[&["--json", "invite"], args].concat()).assert_exit(0).json();
+        use_limit(&agent, &made)
     };
     assert_eq!(uses(&[]), json!(1));
     assert_eq!(uses(&["--uses", "3"]), json!(3));
     assert_eq!(uses(&["--uses", "any"]), json!(null));
     let posted = |body: Value| {
         let made = agent.client().post("invites", &body).unwrap();
-        uses_of(&agent, &made)
+        use_limit(&agent, &made)
     };
     assert_eq!(posted(json!({})), json!(1));
     assert_eq!(posted(json!({"uses": null})), json!(1));
     assert_eq!(posted(json!({"uses": 2})), json!(2));
     assert_eq!(posted(json!({"uses": "any"})), json!(null));
     for wrong in [json!(0), json!(-1), json!("many"), json!(1.5), json!([])] {
-        let answer = agent.client().ask("POST", "invites", Some(&json!({"uses": wrong}))).unwrap();
+        let answer =
+            agent.client().request("POST", "invites", Some(&json!({"uses": wrong}))).unwrap();
         assert_eq!(answer.status, 400, "{wrong}: {answer:?}");
         assert!(answer.body["message"].as_str().unwrap().contains("any"), "{wrong}: {answer:?}");
     }
 }
 
 #[test]
-fn a_token_that_was_used_is_dead() {
+fn used_token_is_refused() {
     let fleet = Fleet::start(3);
     fleet[0].create("north");
-    let token = fleet[0].cli(&["invite"]).exits(0).stdout;
-    fleet[1].cli(&["join", token.trim(), "--yes"]).exits(0);
-    fleet[2].cli(&["join", token.trim(), "--yes"]).exits(4).says(&["used", "peerage invite"]);
+    let token = fleet[0].cli(&["invite"]).assert_exit(0).stdout;
+    fleet[1].cli(&["join", token.trim(), "--yes"]).assert_exit(0);
+    fleet[2]
+        .cli(&["join", token.trim(), "--yes"])
+        .assert_exit(4)
+        .assert_stderr(&["used", "peerage invite"]);
 }
 
 /// The token must be short enough for its QR code to fit in a terminal.
 #[test]
-fn a_camera_reads_the_token_off_a_terminal() {
+fn terminal_qr_code_decodes_to_token() {
     let fleet = Fleet::start(2);
     fleet[0].create("north");
 
-    let shown = fleet[0].cli(&["invite", "--qr"]).exits(0);
+    let shown = fleet[0].cli(&["invite", "--qr"]).assert_exit(0);
 
     let token = shown.stdout.trim();
     assert!(token.len() <= 300, "{} characters: {token}", token.len());
     let lines: Vec<&str> = shown.stderr.lines().filter(|line| line.starts_with(COLOURS)).collect();
     let columns = columns(lines[0]);
     assert!(columns <= 80, "{columns} columns");
-    assert_eq!(photographed(&lines), token);
+    assert_eq!(decode_qr(&lines), token);
     fleet[1].join(token).expect("the token is valid");
-    let json = fleet[0].cli(&["--json", "invite", "--qr"]).exits(0);
+    let json = fleet[0].cli(&["--json", "invite", "--qr"]).assert_exit(0);
     let lines: Vec<&str> = json.stderr.lines().filter(|line| line.starts_with(COLOURS)).collect();
-    assert_eq!(photographed(&lines), json.json()["token"]);
-    fleet[0].cli(&["invite", "--qr", "list"]).exits(2);
+    assert_eq!(decode_qr(&lines), json.json()["token"]);
+    fleet[0].cli(&["invite", "--qr", "list"]).assert_exit(2);
 }
 
 #[test]
-fn a_token_of_many_uses_is_to_be_pasted_where_no_other_user_sees_it() {
+fn multi_use_token_is_kept_off_the_command_line() {
     let fleet = Fleet::start(2);
     fleet[0].create("north");
-    let once = fleet[0].cli(&["invite"]).exits(0);
-    once.says(&[&format!("peerage join {}", once.stdout.trim())]);
+    let once = fleet[0].cli(&["invite"]).assert_exit(0);
+    once.assert_stderr(&[&format!("peerage join {}", once.stdout.trim())]);
     for uses in ["2", "any"] {
-        let many = fleet[0].cli(&["invite", "--uses", uses]).exits(0);
-        many.says(&["peerage join", "paste"]);
+        let many = fleet[0].cli(&["invite", "--uses", uses]).assert_exit(0);
+        many.assert_stderr(&["peerage join", "paste"]);
         assert!(!many.stderr.contains("peerage1-"), "{}", many.stderr);
-        let told = fleet[0].cli(&["invite", "--uses", uses, "--json"]).exits(0).json();
-        assert_eq!(told["command"], "peerage join");
+        let output = fleet[0].cli(&["invite", "--uses", uses, "--json"]).assert_exit(0).json();
+        assert_eq!(output["command"], "peerage join");
     }
     for command in ["join", "meet", "inspect"] {
         // There is no terminal to prompt on.
-        fleet[1].cli(&[command]).exits(2).says(&["Join Information", "stdin"]);
+        fleet[1].cli(&[command]).assert_exit(2).assert_stderr(&["Join Information", "stdin"]);
     }
-    let token = fleet[0].cli(&["invite", "--uses", "any"]).exits(0).stdout;
-    fleet[1].cli_with(&["join", "-"], &token).exits(0).says(&["joined north"]);
+    let token = fleet[0].cli(&["invite", "--uses", "any"]).assert_exit(0).stdout;
+    fleet[1].cli_with_stdin(&["join", "-"], &token).assert_exit(0).assert_stderr(&["joined north"]);
 }
 
 #[test]
-fn an_agent_forgets_the_token_that_it_was_started_with() {
+fn agent_removes_token_from_cmdline_and_environ() {
     let founder = Agent::start("pve-1");
     founder.create("north");
     for (name, form) in [("pve-2", "--join TOKEN"), ("pve-3", "--join=TOKEN")] {
@@ -102,14 +106,14 @@ fn an_agent_forgets_the_token_that_it_was_started_with() {
             other => Err(other.to_owned()),
         });
         for file in ["cmdline", "environ"] {
-            let told = fs::read(format!("/proc/{}/{file}", agent.pid())).unwrap();
-            let told = String::from_utf8_lossy(&told).into_owned();
-            assert!(!told.contains("peerage1-"), "{file}: {told}");
+            let output = fs::read(format!("/proc/{}/{file}", agent.pid())).unwrap();
+            let output = String::from_utf8_lossy(&output).into_owned();
+            assert!(!output.contains("peerage1-"), "{file}: {output}");
         }
         // The agent re-executes itself with a new identity and the same arguments.
-        agent.cli(&["leave", "--yes"]).exits(0);
+        agent.cli(&["leave", "--yes"]).assert_exit(0);
         let was = agent.status()["node"]["id"].clone();
-        agent.cli(&["reset", "--identity", "--yes"]).exits(0);
+        agent.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
         eventually("it answers as another", LATER, || match agent.client().get("status") {
             Ok(status) if status["node"]["id"] != was => Ok(()),
             other => Err(other.map_err(|failure| failure.to_string())),
@@ -118,7 +122,7 @@ fn an_agent_forgets_the_token_that_it_was_started_with() {
 }
 
 /// Returns the use limit that the invitation list shows for `made`.
-fn uses_of(agent: &Agent, made: &Value) -> Value {
+fn use_limit(agent: &Agent, made: &Value) -> Value {
     let invites = agent.client().get("invites").unwrap();
     let invites = invites.as_array().unwrap();
     let own = invites.iter().find(|invite| invite["id"] == made["id"]).unwrap();
@@ -130,7 +134,7 @@ const COLOURS: &str = "\x1b[30;107m";
 
 /// Decodes a QR code printed to a terminal. Each character cell is two modules high.
 #[track_caller]
-fn photographed(lines: &[&str]) -> String {
+fn decode_qr(lines: &[&str]) -> String {
     /// Side length of a module, in pixels.
     const SIDE: usize = 5;
     let bare = |line: &&str| {

@@ -5,22 +5,22 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::patience::{LATER, SOON, eventually, until};
+use peerage_tests::wait::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 /// Maximum shutdown time of an agent that is not blocked on a peer.
-const PROMPT: Duration = Duration::from_secs(4);
+const SHUTDOWN_MAX: Duration = Duration::from_secs(4);
 
 /// Number of nodes that join concurrently, more than the invitation allows.
-const COMERS: usize = 6;
+const JOINERS: usize = 6;
 
 /// Use limit of the invitation.
 const USES: usize = 2;
 
 /// If shutdown waited for every seed to time out, the service manager would kill the agent.
 #[test]
-fn an_agent_that_is_told_to_stop_does_not_wait_for_a_seed_that_hangs() {
+fn shutdown_does_not_wait_for_hung_seed() {
     let seed = Agent::start("pve-1");
     seed.create("north");
     let token = seed.invite(json!({"uses": "any"}));
@@ -28,19 +28,19 @@ fn an_agent_that_is_told_to_stop_does_not_wait_for_a_seed_that_hangs() {
     let mut joiner = Agent::named("pve-2").args(&["--join", &token]);
     joiner.restart();
 
-    let told = Instant::now();
+    let stop_requested = Instant::now();
     assert!(joiner.stop().success());
 
-    assert!(told.elapsed() < PROMPT, "it took {:?}", told.elapsed());
+    assert!(stop_requested.elapsed() < SHUTDOWN_MAX, "it took {:?}", stop_requested.elapsed());
     seed.resume();
 }
 
 /// The first seed replies that it is not in a cluster, so the joiner must try the others.
 #[test]
-fn a_token_admits_by_its_other_seeds_once_its_issuer_has_left() {
-    let fleet = Fleet::found(2);
+fn token_works_through_other_seeds_after_issuer_left() {
+    let fleet = Fleet::create(2);
     let token = fleet[0].invite(json!({"uses": "any"}));
-    fleet[0].cli(&["leave"]).exits(0);
+    fleet[0].cli(&["leave"]).assert_exit(0);
     let joiner = Agent::start("pve-3");
 
     joiner.join(&token).unwrap();
@@ -51,11 +51,11 @@ fn a_token_admits_by_its_other_seeds_once_its_issuer_has_left() {
 
 /// Dial-backs that are still pending when another address responds must not leak their sockets.
 #[test]
-fn a_seed_keeps_nothing_of_a_join_but_the_member() {
+fn seed_leaks_no_sockets_after_join() {
     let seed = Agent::start("pve-1");
     seed.create("north");
     let token = seed.invite(json!({"uses": "any"}));
-    let before = udp_sockets(&seed);
+    let before = udp_socket_count(&seed);
     let mut joiner = Agent::named("pve-2").args(&[
         "--advertise",
         "127.0.0.1",
@@ -68,20 +68,20 @@ fn a_seed_keeps_nothing_of_a_join_but_the_member() {
 
     joiner.join(&token).unwrap();
 
-    until("the dial-backs are gone", LATER, || udp_sockets(&seed), |now| *now == before);
+    until("the dial-backs are gone", LATER, || udp_socket_count(&seed), |now| *now == before);
 }
 
 #[test]
-fn of_many_that_come_at_once_as_many_are_let_in_as_the_invitation_says() {
-    let fleet = Fleet::found(2);
+fn concurrent_joins_respect_use_limit() {
+    let fleet = Fleet::create(2);
     // The use limit is exact only if a single seed counts. A lagging second seed could admit one
     // more.
     let token = fleet[0].invite(json!({"uses": USES, "strict": true}));
-    let comers: Vec<_> = (3..3 + COMERS).map(|n| Agent::start(&format!("pve-{n}"))).collect();
+    let joiners: Vec<_> = (3..3 + JOINERS).map(|n| Agent::start(&format!("pve-{n}"))).collect();
 
     let outcomes: Vec<_> = thread::scope(|scope| {
         let joining: Vec<_> =
-            comers.iter().map(|comer| scope.spawn(|| comer.join(&token))).collect();
+            joiners.iter().map(|comer| scope.spawn(|| comer.join(&token))).collect();
         joining.into_iter().map(|join| join.join().unwrap()).collect()
     });
 
@@ -89,12 +89,12 @@ fn of_many_that_come_at_once_as_many_are_let_in_as_the_invitation_says() {
     let members = || fleet[1].members().len();
     until("both members know them", SOON, members, |count| *count == 2 + USES);
     let refused = outcomes.into_iter().filter_map(Result::err);
-    refused.for_each(|failure| _ = failure.says(&["used up"]));
+    refused.for_each(|failure| _ = failure.assert_contains(&["used up"]));
 }
 
 /// The first invitation must stay used, and the second, which is never checked, must stay unused.
 #[test]
-fn a_member_that_lost_its_data_and_joins_again_uses_no_second_invitation() {
+fn rejoin_after_data_loss_uses_no_second_invitation() {
     let seed = Agent::start("pve-1");
     seed.create("north");
     let [first, second] =
@@ -123,8 +123,8 @@ fn a_member_that_lost_its_data_and_joins_again_uses_no_second_invitation() {
 
 /// Two renames must not both pass the name check before either is written.
 #[test]
-fn of_two_renames_at_once_to_one_name_one_is_refused() {
-    let fleet = Fleet::found(3);
+fn concurrent_renames_to_same_name_refuse_one() {
+    let fleet = Fleet::create(3);
     let rename = |name: &str| {
         let client = fleet[0].client();
         client.patch(&format!("members/{name}"), &json!({"name": "db"})).is_ok()
@@ -139,16 +139,16 @@ fn of_two_renames_at_once_to_one_name_one_is_refused() {
     eventually("all show the one name", SOON, || {
         let members = fleet[2].members();
         let named = |name: &str| members.iter().any(|member| member["name"] == name);
-        if named("db") && !members.iter().any(suffixed) { Ok(()) } else { Err(members) }
+        if named("db") && !members.iter().any(has_name_suffix) { Ok(()) } else { Err(members) }
     });
 }
 
-fn suffixed(member: &Value) -> bool {
+fn has_name_suffix(member: &Value) -> bool {
     member["name"].as_str().is_some_and(|name| name.contains('~'))
 }
 
 /// Returns the number of UDP sockets that the agent has open.
-fn udp_sockets(agent: &Agent) -> usize {
+fn udp_socket_count(agent: &Agent) -> usize {
     let process = format!("/proc/{}", agent.pid());
     let held: Vec<_> = fs::read_dir(format!("{process}/fd"))
         .unwrap()

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use peerage_tests::patience::{LATER, SOON, eventually, until};
 use peerage_tests::users::own_name;
+use peerage_tests::wait::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -12,94 +12,97 @@ use serde_json::{Value, json};
 const REFUSED: i32 = 4;
 
 #[test]
-fn a_node_that_leaves_is_gone_for_the_others_and_standalone_again() {
-    let mut fleet = Fleet::found(3);
+fn node_is_standalone_after_leaving() {
+    let mut fleet = Fleet::create(3);
     fleet[0].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
 
-    let departure = fleet[1].cli(&["leave", "--json"]).exits(0).json();
+    let departure = fleet[1].cli(&["leave", "--json"]).assert_exit(0).json();
 
     assert_eq!(fleet[1].status()["datacenter"], Value::Null);
-    fleet[1].cli(&["settings", "set", "a/b", "x=2"]).exits(REFUSED).says(&["create", "join"]);
+    fleet[1]
+        .cli(&["settings", "set", "a/b", "x=2"])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["create", "join"]);
     let backup = Path::new(departure["backup"].as_str().unwrap());
     assert!(fs::metadata(backup).is_ok(), "{} keeps what it had", backup.display());
     let gone = fleet.take(1);
-    gone_for_all(&fleet, "pve-2");
-    fleet.all_see_all();
-    fleet.all_read("a/b", &json!({"x": 1}));
+    wait_until_left(&fleet, "pve-2");
+    fleet.wait_all_alive();
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
     drop(gone);
 }
 
 #[test]
 fn a_node_that_left_joins_again_with_another_token() {
-    let fleet = Fleet::found(2);
-    fleet[1].cli(&["leave"]).exits(0);
-    gone_for_all(&fleet, "pve-2");
+    let fleet = Fleet::create(2);
+    fleet[1].cli(&["leave"]).assert_exit(0);
+    wait_until_left(&fleet, "pve-2");
 
     fleet[1].join(&fleet[0].invite(json!({}))).expect("its name and its place are free");
 
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 }
 
 #[test]
-fn the_founder_leaves_like_any_other() {
-    let mut fleet = Fleet::found(2);
+fn first_node_can_leave() {
+    let mut fleet = Fleet::create(2);
     fleet[0].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
-    fleet[0].cli(&["leave"]).exits(0);
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
+    fleet[0].cli(&["leave"]).assert_exit(0);
     let founder = fleet.take(0);
-    gone_for_all(&fleet, "pve-1");
+    wait_until_left(&fleet, "pve-1");
     assert_eq!(fleet[0].fields("a/b"), json!({"x": 1}));
     founder.join(&fleet[0].invite(json!({}))).expect("it comes back as anyone would");
     assert_eq!(founder.fields("a/b"), json!({"x": 1}));
 }
 
 #[test]
-fn a_node_that_is_removed_while_it_runs_stays_up_and_says_by_whom() {
-    let mut fleet = Fleet::found(3);
+fn removed_node_stays_up_and_reports_remover() {
+    let mut fleet = Fleet::create(3);
 
-    fleet[0].cli(&["remove", "pve-2"]).exits(0);
+    fleet[0].cli(&["remove", "pve-2"]).assert_exit(0);
 
-    is_told(&fleet[1], "pve-1");
+    assert_removed_by(&fleet[1], "pve-1");
     let mut removed = fleet.take(1);
-    fleet.all_see("pve-2", &["removed"], LATER);
+    fleet.wait_for_state("pve-2", &["removed"], LATER);
     // The node stays removed after a restart, whatever it claims about itself.
     removed.kill();
     removed.restart();
-    is_told(&removed, "pve-1");
-    fleet.all_see("pve-2", &["removed"], SOON);
+    assert_removed_by(&removed, "pve-1");
+    fleet.wait_for_state("pve-2", &["removed"], SOON);
 }
 
 #[test]
-fn a_node_that_is_removed_while_it_is_off_is_refused_when_it_comes() {
-    let mut fleet = Fleet::found(3);
+fn node_removed_while_offline_is_refused_on_return() {
+    let mut fleet = Fleet::create(3);
     fleet[2].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
     fleet.kill(&[2]);
-    fleet[1].cli(&["remove", "pve-3"]).exits(0);
+    fleet[1].cli(&["remove", "pve-3"]).assert_exit(0);
     // The first node must learn of the removal before the member that issued it is killed.
-    fleet.all_see("pve-3", &["removed"], LATER);
+    fleet.wait_for_state("pve-3", &["removed"], LATER);
     fleet.kill(&[1]);
 
     fleet[2].restart();
 
-    is_told(&fleet[2], "pve-2");
+    assert_removed_by(&fleet[2], "pve-2");
     assert_eq!(fleet[0].state_of("pve-3"), "removed");
     assert_eq!(fleet[0].fields("a/b"), json!({"x": 1}), "what it wrote before stays");
 }
 
 #[test]
 fn the_old_disk_of_a_removed_node_stays_removed() {
-    let mut fleet = Fleet::found(3);
+    let mut fleet = Fleet::create(3);
     fleet[2].set("a/b", json!({"x": 1}));
-    fleet.converged();
+    fleet.wait_converged();
     fleet[2].stop();
     let disk = fleet[2].file("disk");
     fleet[2].save_disk(&disk);
     fleet[2].restart();
-    fleet.all_see_all();
-    fleet[0].cli(&["remove", "pve-3"]).exits(0);
-    is_told(&fleet[2], "pve-1");
+    fleet.wait_all_alive();
+    fleet[0].cli(&["remove", "pve-3"]).assert_exit(0);
+    assert_removed_by(&fleet[2], "pve-1");
     fleet[2].stop();
     fleet[2].restore_disk(&disk);
     // The node even writes before it connects to any member.
@@ -111,47 +114,47 @@ fn the_old_disk_of_a_removed_node_stays_removed() {
     fleet[0].resume();
     fleet[1].resume();
 
-    is_told(&fleet[2], "pve-1");
+    assert_removed_by(&fleet[2], "pve-1");
     let _removed = fleet.take(2);
-    fleet.all_see("pve-3", &["removed"], LATER);
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet.wait_for_state("pve-3", &["removed"], LATER);
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
 #[test]
-fn a_removed_node_gets_in_neither_by_its_old_token_nor_by_a_new_one() {
+fn removed_node_cannot_rejoin_with_any_token() {
     let mut fleet = Fleet::start(2);
     fleet[0].create("north");
     let token = fleet[0].invite(json!({"uses": "any"}));
     fleet[1].join(&token).unwrap();
-    fleet.all_see_all();
-    fleet[0].cli(&["remove", "pve-2"]).exits(0);
-    is_told(&fleet[1], "pve-1");
+    fleet.wait_all_alive();
+    fleet[0].cli(&["remove", "pve-2"]).assert_exit(0);
+    assert_removed_by(&fleet[1], "pve-1");
 
     for token in [token, fleet[0].invite(json!({}))] {
         let failure = fleet[1].join(&token).expect_err("its key is out for good");
-        failure.says(&["removed"]);
+        failure.assert_contains(&["removed"]);
     }
 
     let _removed = fleet.take(1);
-    fleet.all_see("pve-2", &["removed"], SOON);
+    fleet.wait_for_state("pve-2", &["removed"], SOON);
 }
 
 /// Prevents a compromised host from removing all other members one by one.
 #[test]
-fn the_fourth_member_that_a_node_removes_stays_until_another_node_confirms_it() {
-    let mut fleet = Fleet::found(6);
+fn fourth_removal_needs_confirmation_by_another_node() {
+    let mut fleet = Fleet::create(6);
     for removed in ["pve-3", "pve-4", "pve-5"] {
-        fleet[1].cli(&["remove", removed]).exits(0);
+        fleet[1].cli(&["remove", removed]).assert_exit(0);
     }
-    (2..5).for_each(|at| is_told(&fleet[at], "pve-2"));
+    (2..5).for_each(|at| assert_removed_by(&fleet[at], "pve-2"));
 
     let refused = fleet[1].cli(&["remove", "pve-6"]);
 
-    refused.exits(REFUSED).says(&["pve-6 stays", "peerage members confirm pve-6"]);
+    refused.assert_exit(REFUSED).assert_stderr(&["pve-6 stays", "peerage members confirm pve-6"]);
     let mut gone: Vec<_> = (2..5).rev().map(|at| fleet.take(at)).collect();
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     fleet[2].set("a/b", json!({"x": 1}));
-    fleet.all_read("a/b", &json!({"x": 1}));
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
     let asked = || {
         let members = fleet[0].members();
         let asked = members.iter().find(|member| member["name"] == "pve-6");
@@ -160,20 +163,23 @@ fn the_fourth_member_that_a_node_removes_stays_until_another_node_confirms_it() 
     until("the others see who requested the removal", LATER, asked, |asked| {
         *asked == format!("{} on pve-2", own_name())
     });
-    fleet[1].cli(&["members", "confirm", "pve-6"]).exits(REFUSED).says(&["another member"]);
+    fleet[1]
+        .cli(&["members", "confirm", "pve-6"])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["another member"]);
 
-    fleet[0].cli(&["members", "confirm", "pve-6"]).exits(0);
+    fleet[0].cli(&["members", "confirm", "pve-6"]).assert_exit(0);
 
-    is_told(&fleet[2], "pve-2");
+    assert_removed_by(&fleet[2], "pve-2");
     gone.push(fleet.take(2));
-    fleet.all_see("pve-6", &["removed"], LATER);
+    fleet.wait_for_state("pve-6", &["removed"], LATER);
 }
 
 #[test]
 fn a_name_is_free_again_once_its_node_is_removed() {
-    let mut fleet = Fleet::found(2);
+    let mut fleet = Fleet::create(2);
     fleet.kill(&[1]);
-    fleet[0].cli(&["remove", "pve-2"]).exits(0);
+    fleet[0].cli(&["remove", "pve-2"]).assert_exit(0);
     let _old = fleet.take(1);
     let new = Agent::start("pve-2");
 
@@ -187,34 +193,37 @@ fn a_name_is_free_again_once_its_node_is_removed() {
 }
 
 #[test]
-fn removing_what_is_not_there_is_told() {
-    let fleet = Fleet::found(2);
-    fleet[0].cli(&["remove", "pve-9"]).exits(3).says(&["pve-9"]);
+fn removing_unknown_node_fails() {
+    let fleet = Fleet::create(2);
+    fleet[0].cli(&["remove", "pve-9"]).assert_exit(3).assert_stderr(&["pve-9"]);
     assert_eq!(fleet[0].members().len(), 2);
 }
 
 #[test]
 fn a_node_is_renamed_from_any_node() {
-    let fleet = Fleet::found(3);
-    fleet[0].cli(&["rename", "pve-2", "db-1"]).exits(0);
+    let fleet = Fleet::create(3);
+    fleet[0].cli(&["rename", "pve-2", "db-1"]).assert_exit(0);
     for agent in fleet.iter() {
         until("it has its new name", LATER, || agent.state_of("db-1"), |state| state == "alive");
         assert_eq!(agent.state_of("pve-2"), "");
     }
     let name = || fleet[1].status()["node"]["name"].clone();
     until("it knows its own name", LATER, name, |name| name == "db-1");
-    fleet[0].cli(&["rename", "db-1", "pve-3"]).exits(REFUSED).says(&["pve-3", "taken"]);
+    fleet[0]
+        .cli(&["rename", "db-1", "pve-3"])
+        .assert_exit(REFUSED)
+        .assert_stderr(&["pve-3", "taken"]);
 }
 
 /// Waits until all agents list the node as left, or no longer list it.
 #[track_caller]
-fn gone_for_all(fleet: &Fleet, name: &str) {
-    fleet.all_see(name, &["left", ""], SOON);
+fn wait_until_left(fleet: &Fleet, name: &str) {
+    fleet.wait_for_state(name, &["left", ""], SOON);
 }
 
 /// Waits until the node reports its removal, then checks that it names `by` and refuses writes.
 #[track_caller]
-fn is_told(agent: &Agent, by: &str) {
+fn assert_removed_by(agent: &Agent, by: &str) {
     let status = until(
         "it knows that it was removed",
         LATER,
@@ -230,28 +239,30 @@ fn is_told(agent: &Agent, by: &str) {
 /// If the backup fails on leaving (e.g. on a full disk), the next cluster must not overwrite the
 /// old data, and the agent must still be able to start in between.
 #[test]
-fn what_could_not_be_put_aside_is_put_aside_before_anything_takes_its_place() {
+fn failed_archive_is_retried_before_new_cluster() {
     let mut node = Agent::start("pve-1");
     node.create("north");
     node.set("storages/nas1", json!({"path": "/srv"}));
     let backups = node.data().join("backup");
     fs::write(&backups, "in the way").unwrap();
 
-    node.cli(&["leave", "--force"]).exits(1).says(&["standalone now", "could not be put aside"]);
-    node.cli(&["create", "south"]).exits(1).says(&["could not be put aside"]);
+    node.cli(&["leave", "--force"])
+        .assert_exit(1)
+        .assert_stderr(&["standalone now", "could not be put aside"]);
+    node.cli(&["create", "south"]).assert_exit(1).assert_stderr(&["could not be put aside"]);
     node.stop();
     node.restart();
     assert_eq!(node.status()["datacenter"], Value::Null);
 
     fs::remove_file(&backups).unwrap();
-    node.cli(&["create", "south"]).exits(0);
+    node.cli(&["create", "south"]).assert_exit(0);
     assert_eq!(fs::read_dir(&backups).unwrap().count(), 1);
     assert_eq!(node.documents(), json!([]));
 }
 
 /// The Join Information in the systemd unit is still valid, but a restart must not undo the leave.
 #[test]
-fn a_node_that_left_does_not_join_by_itself_when_it_starts_again() {
+fn node_that_left_does_not_auto_join_on_restart() {
     let founder = Agent::start("pve-1");
     founder.create("north");
     let token = founder.invite(json!({"uses": "any"}));
@@ -260,7 +271,7 @@ fn a_node_that_left_does_not_join_by_itself_when_it_starts_again() {
     let datacenter = |node: &Agent| node.status()["datacenter"]["name"].clone();
     until("it has joined by itself", SOON, || datacenter(&node), |name| name == "north");
 
-    node.cli(&["leave"]).exits(0);
+    node.cli(&["leave"]).assert_exit(0);
     node.stop();
     node.restart();
 

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use peerage_tests::agent::die_with_parent;
 use peerage_tests::freeze::Freezes;
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::Value;
 
 /// Maximum time from the stop signal until all nodes have seen the leave message.
-const AT_ONCE: Duration = Duration::from_millis(200);
+const LEAVE_LATENCY_MAX: Duration = Duration::from_millis(200);
 
 /// Number of attempts to meet a time limit. The best counts, since load only adds latency.
 const TRIES: usize = 5;
@@ -25,8 +25,8 @@ const FREEZE_MAX: Duration = Duration::from_millis(1_050);
 const DOWN_WITHIN: Duration = Duration::from_secs(5);
 
 #[test]
-fn members_are_listed_alike_on_every_node() {
-    let fleet = Fleet::found(3);
+fn member_list_is_identical_on_all_nodes() {
+    let fleet = Fleet::create(3);
     let names = |agent: &Agent| {
         let members = agent.members();
         assert_eq!(members.iter().filter(|member| member["self"] == true).count(), 1);
@@ -40,8 +40,8 @@ fn members_are_listed_alike_on_every_node() {
 
 /// The version must not depend on the node metadata, which arrives seconds later.
 #[test]
-fn a_member_has_its_version_from_its_hello_on() {
-    let mut fleet = Fleet::found(2);
+fn member_version_is_known_from_hello() {
+    let mut fleet = Fleet::create(2);
     let all_direct = |rows: &Vec<Value>| {
         let others = rows.iter().filter(|row| row["self"] == false);
         others.clone().count() == 1 && others.clone().all(|row| row["path"] == "direct")
@@ -57,45 +57,47 @@ fn a_member_has_its_version_from_its_hello_on() {
 }
 
 #[test]
-fn a_node_that_says_goodbye_is_gone_on_all_at_once() {
-    let mut fleet = Fleet::found(5);
+fn graceful_stop_is_seen_by_all_immediately() {
+    let mut fleet = Fleet::create(5);
     let (mut best, mut name) = (Duration::MAX, String::new());
     for _ in 0..TRIES {
         let started = Instant::now();
-        fleet[2].tell_to_stop();
+        fleet[2].request_stop();
         let mut stopped = fleet.take(2);
         name = stopped.name().to_owned();
-        fleet.all_see(&name, &["down"], SOON);
+        fleet.wait_for_state(&name, &["down"], SOON);
         best = best.min(started.elapsed());
-        let status = stopped.ended();
+        let status = stopped.wait_for_exit();
         assert!(status.success(), "{status}");
-        if best <= AT_ONCE {
+        if best <= LEAVE_LATENCY_MAX {
             break;
         }
         stopped.restart();
         fleet.push(stopped);
-        fleet.all_see_all();
+        fleet.wait_all_alive();
     }
-    assert!(best <= AT_ONCE, "{best:?}");
+    assert!(best <= LEAVE_LATENCY_MAX, "{best:?}");
     for agent in fleet.iter() {
-        let goodbye = format!("{name} stopped: shut down gracefully");
-        assert!(told_of(agent, &name).contains(&goodbye));
+        let leave_message = format!("{name} stopped: shut down gracefully");
+        assert!(event_messages(agent, &name).contains(&leave_message));
     }
 }
 
 #[test]
-fn a_death_is_told_once_on_every_node_with_what_shows_it() {
-    let mut fleet = Fleet::found(4);
-    let before: Vec<usize> = fleet.iter().map(|agent| told_of(agent, "pve-1").len()).collect();
+fn failure_is_reported_once_per_node_with_reason() {
+    let mut fleet = Fleet::create(4);
+    let before: Vec<usize> =
+        fleet.iter().map(|agent| event_messages(agent, "pve-1").len()).collect();
     fleet.kill(&[0]);
     drop(fleet.take(0));
-    fleet.all_see("pve-1", &["down"], LATER);
+    fleet.wait_for_state("pve-1", &["down"], LATER);
 
     let (mut witnesses, mut asked_others) = (0, 0);
     for (agent, before) in fleet.iter().zip(&before[1..]) {
-        let said = told_of(agent, "pve-1").split_off(*before);
-        let downs: Vec<_> = said.iter().filter(|said| said.starts_with("pve-1 down: ")).collect();
-        assert_eq!(downs.len(), 1, "{said:?}");
+        let messages = event_messages(agent, "pve-1").split_off(*before);
+        let downs: Vec<_> =
+            messages.iter().filter(|messages| messages.starts_with("pve-1 down: ")).collect();
+        assert_eq!(downs.len(), 1, "{messages:?}");
         // One member detects the failure. The others learn of it by gossip or detect it
         // concurrently.
         let found_by = downs[0].strip_prefix("pve-1 down: found by pve-");
@@ -113,17 +115,17 @@ fn a_death_is_told_once_on_every_node_with_what_shows_it() {
 }
 
 #[test]
-fn a_host_that_is_frozen_for_a_second_is_down_nowhere_and_calls_nobody_down() {
-    let fleet = Fleet::found(5);
+fn one_second_freeze_causes_no_false_positive() {
+    let fleet = Fleet::create(5);
     let downs = || -> Vec<String> {
-        let said = fleet.iter().flat_map(|agent| told_of(agent, ""));
-        said.filter(|said| said.contains(" down: ")).collect()
+        let messages = fleet.iter().flat_map(|agent| event_messages(agent, ""));
+        messages.filter(|messages| messages.contains(" down: ")).collect()
     };
     let mut freezes = Freezes::new(fleet.len(), FREEZE_MAX);
     while freezes.remaining() > 0 {
         let (before, frozen) = (downs(), &fleet[freezes.remaining() - 1]);
         let is_short = freezes.run(|| frozen.pause(), || frozen.resume());
-        fleet.all_see_all();
+        fleet.wait_all_alive();
         if is_short {
             assert_eq!(downs(), before);
         }
@@ -132,14 +134,14 @@ fn a_host_that_is_frozen_for_a_second_is_down_nowhere_and_calls_nobody_down() {
 
 #[test]
 fn a_killed_node_is_down_on_all_of_five_within_five_seconds() {
-    let mut fleet = Fleet::found(5);
+    let mut fleet = Fleet::create(5);
     let mut best = Duration::MAX;
     for _ in 0..TRIES {
         let started = Instant::now();
         fleet.kill(&[0]);
         let mut killed = fleet.take(0);
         let name = killed.name().to_owned();
-        fleet.all_see(&name, &["down"], LATER);
+        fleet.wait_for_state(&name, &["down"], LATER);
         best = best.min(started.elapsed());
         for agent in fleet.iter() {
             assert_eq!(agent.status()["members"]["down"], 1, "nobody else is called down");
@@ -148,7 +150,7 @@ fn a_killed_node_is_down_on_all_of_five_within_five_seconds() {
         killed.restart();
 
         fleet.push(killed);
-        fleet.all_see_all();
+        fleet.wait_all_alive();
         if best <= DOWN_WITHIN {
             break;
         }
@@ -157,19 +159,19 @@ fn a_killed_node_is_down_on_all_of_five_within_five_seconds() {
 }
 
 #[test]
-fn a_node_that_hangs_is_down_until_it_goes_on() {
-    let mut fleet = Fleet::found(3);
+fn paused_node_is_down_until_resumed() {
+    let mut fleet = Fleet::create(3);
     fleet[1].pause();
     let paused = fleet.take(1);
-    fleet.all_see("pve-2", &["down"], LATER);
+    fleet.wait_for_state("pve-2", &["down"], LATER);
     paused.resume();
     fleet.push(paused);
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 }
 
 #[test]
-fn watching_the_members_shows_one_go_down() {
-    let mut fleet = Fleet::found(2);
+fn members_watch_shows_node_going_down() {
+    let mut fleet = Fleet::create(2);
     let mut command = fleet[0].cli_command(&["members", "--watch"]);
     die_with_parent(&mut command);
     let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -197,8 +199,8 @@ fn watching_the_members_shows_one_go_down() {
 }
 
 /// Returns the messages of the agent's events about node `name`, or about all nodes if it is empty.
-fn told_of(agent: &Agent, name: &str) -> Vec<String> {
-    let printed = agent.cli(&["--json", "events"]).exits(0).stdout;
+fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
+    let printed = agent.cli(&["--json", "events"]).assert_exit(0).stdout;
     let events = printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let events = events.filter(|event| name.is_empty() || event["node"] == name);
     events.map(|event| event["message"].as_str().unwrap_or_default().to_owned()).collect()

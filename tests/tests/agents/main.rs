@@ -4,18 +4,17 @@
 //! compiled only with the `system` feature. All other tests use loopback and need only Rust.
 
 mod acceptance;
-mod apart;
+mod audit;
 mod backup;
 mod clocks;
 mod consumers;
+mod create_and_join;
 mod cut_off;
 mod damage;
-mod deeds;
 mod demo;
 mod deploy;
 mod fleet_of_ten;
 mod for_programs;
-mod founding_and_joining;
 mod full_store;
 mod guests;
 mod guide;
@@ -27,21 +26,22 @@ mod leaving;
 mod links;
 mod liveness;
 mod mirror;
+mod missed_removals;
 mod names;
 mod notices;
+mod operator_errors;
 mod overlay;
 mod refusals;
 mod restarts;
 mod secret_destinations;
 mod settings;
 mod signals;
-mod slips;
 mod socket;
-mod strangers;
 mod streams;
 #[cfg(feature = "system")]
 mod system;
 mod targets;
 mod through_nodes;
-mod unread_answers;
+mod unauthenticated;
+mod unread_responses;
 mod versions;

@@ -6,11 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use peerage_tests::Agent;
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use serde_json::{Value, json};
 
 /// Starts an agent that mirrors the settings into its `settings` directory.
-fn mirroring(name: &str, more: &str) -> Agent {
+fn start_with_mirror(name: &str, more: &str) -> Agent {
     let agent = Agent::named(name);
     let folder = agent.file("settings");
     let mut agent = agent.config(&format!("mirror = {folder:?}\n{more}"));
@@ -18,12 +18,12 @@ fn mirroring(name: &str, more: &str) -> Agent {
     agent
 }
 
-fn file(agent: &Agent, name: &str) -> PathBuf {
+fn mirror_path(agent: &Agent, name: &str) -> PathBuf {
     agent.file("settings").join(name)
 }
 
 /// Parses a JSON file. Returns null if it cannot be read.
-fn read(file: &Path) -> Value {
+fn read_json(file: &Path) -> Value {
     fs::read(file).map_or(Value::Null, |text| serde_json::from_slice(&text).expect("it is JSON"))
 }
 
@@ -31,131 +31,152 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).map_or(0, |found| found.permissions().mode() & 0o7777)
 }
 
-fn says(agent: &Agent, name: &str, expected: &Value) {
-    let file = file(agent, name);
+fn wait_for_content(agent: &Agent, name: &str, expected: &Value) {
+    let file = mirror_path(agent, name);
     until(
         &format!("{} says {expected}", file.display()),
         SOON,
-        || read(&file),
+        || read_json(&file),
         |now| now == expected,
     );
 }
 
 #[test]
-fn programs_on_every_node_find_what_is_set_also_what_was_set_while_the_agent_was_down() {
-    let one = mirroring("pve-1", "");
+fn mirror_catches_up_on_every_node_after_downtime() {
+    let one = start_with_mirror("pve-1", "");
     one.create("north");
-    let mut two = mirroring("pve-2", "");
+    let mut two = start_with_mirror("pve-2", "");
     two.join(&one.invite(json!({}))).expect("it joins");
 
     one.set("shares/nas1", json!({"server": "10.0.0.9", "options": {"vers": 4}}));
 
     for agent in [&one, &two] {
-        says(agent, "shares/nas1.json", &json!({"server": "10.0.0.9", "options": {"vers": 4}}));
-        let toml = || fs::read_to_string(file(agent, "shares/nas1.toml")).unwrap_or_default();
+        wait_for_content(
+            agent,
+            "shares/nas1.json",
+            &json!({"server": "10.0.0.9", "options": {"vers": 4}}),
+        );
+        let toml =
+            || fs::read_to_string(mirror_path(agent, "shares/nas1.toml")).unwrap_or_default();
         until("it is beside it", SOON, toml, |toml| toml.contains("server = \"10.0.0.9\""));
-        assert_eq!(mode(&file(agent, "shares/nas1.json")), 0o644);
+        assert_eq!(mode(&mirror_path(agent, "shares/nas1.json")), 0o644);
     }
-    let told =
-        |agent: &Agent| agent.cli(&["settings", "status", "shares/nas1"]).exits(0).stderr.clone();
-    until("both have it", SOON, || told(&two), |told| told.contains("on 2 of 2 nodes"));
+    let report = |agent: &Agent| {
+        agent.cli(&["settings", "status", "shares/nas1"]).assert_exit(0).stderr.clone()
+    };
+    until("both have it", SOON, || report(&two), |report| report.contains("on 2 of 2 nodes"));
 
     two.kill();
     assert_eq!(
-        read(&file(&two, "shares/nas1.json"))["server"],
+        read_json(&mirror_path(&two, "shares/nas1.json"))["server"],
         "10.0.0.9",
         "it outlasts the agent"
     );
     one.set("shares/nas1", json!({"server": "10.0.0.10"}));
     one.set("shares/nas2", json!({"server": "10.0.0.11"}));
-    until("one has it", SOON, || told(&one), |told| told.contains("on 1 of 2 nodes"));
+    until("one has it", SOON, || report(&one), |report| report.contains("on 1 of 2 nodes"));
     two.restart();
-    says(&two, "shares/nas2.json", &json!({"server": "10.0.0.11"}));
-    assert_eq!(read(&file(&two, "shares/nas1.json"))["server"], "10.0.0.10");
+    wait_for_content(&two, "shares/nas2.json", &json!({"server": "10.0.0.11"}));
+    assert_eq!(read_json(&mirror_path(&two, "shares/nas1.json"))["server"], "10.0.0.10");
 
-    one.cli(&["settings", "unset", "shares/nas1"]).exits(0);
-    one.cli(&["settings", "unset", "shares/nas2"]).exits(0);
-    let gone = |agent: &Agent| !file(agent, "shares").exists();
+    one.cli(&["settings", "unset", "shares/nas1"]).assert_exit(0);
+    one.cli(&["settings", "unset", "shares/nas2"]).assert_exit(0);
+    let gone = |agent: &Agent| !mirror_path(agent, "shares").exists();
     until("all files are gone, and their folder", SOON, || gone(&one) && gone(&two), |gone| *gone);
 }
 
 #[test]
-fn only_those_who_may_read_a_document_read_its_files_and_only_root_reads_secrets() {
-    let agent = mirroring("pve-1", "mirror_secrets = true\n");
+fn mirror_file_modes_follow_read_permissions() {
+    let agent = start_with_mirror("pve-1", "mirror_secrets = true\n");
     agent.create("north");
     let set =
         "settings set storage/w1 type=cifs server=10.0.0.9 share=b path=/w username=u password=-";
     let words: Vec<&str> = set.split(' ').collect();
-    agent.cli_with(&words, "hunter2").exits(0);
+    agent.cli_with_stdin(&words, "hunter2").assert_exit(0);
 
-    let secret = file(&agent, "@secrets/storage/w1.json");
+    let secret = mirror_path(&agent, "@secrets/storage/w1.json");
     until(
         "the secret is there",
         SOON,
-        || read(&secret)["password"].clone(),
+        || read_json(&secret)["password"].clone(),
         |now| now == "hunter2",
     );
-    assert_eq!((mode(&secret), mode(&file(&agent, "@secrets"))), (0o600, 0o700));
-    let open = read(&file(&agent, "storage/w1.json"));
+    assert_eq!((mode(&secret), mode(&mirror_path(&agent, "@secrets"))), (0o600, 0o700));
+    let open = read_json(&mirror_path(&agent, "storage/w1.json"));
     assert_eq!((&open["username"], &open["password"]), (&json!("u"), &Value::Null));
 
     agent.set("plans/x", json!({"a": 1}));
-    says(&agent, "plans/x.json", &json!({"a": 1}));
+    wait_for_content(&agent, "plans/x.json", &json!({"a": 1}));
     let forbid = "grant add --to local:others --role Auditor --path /settings/plans --forbid";
-    agent.cli(&forbid.split(' ').collect::<Vec<_>>()).exits(0);
-    let plans = file(&agent, "plans");
+    agent.cli(&forbid.split(' ').collect::<Vec<_>>()).assert_exit(0);
+    let plans = mirror_path(&agent, "plans");
     until("others see no plan", SOON, || mode(&plans.join("x.json")), |mode| *mode == 0o600);
-    assert_eq!((mode(&plans), mode(&file(&agent, "storage"))), (0o711, 0o755));
-    assert_eq!(mode(&file(&agent, "storage/w1.json")), 0o644);
+    assert_eq!((mode(&plans), mode(&mirror_path(&agent, "storage"))), (0o711, 0o755));
+    assert_eq!(mode(&mirror_path(&agent, "storage/w1.json")), 0o644);
 }
 
 #[test]
-fn what_is_in_the_way_holds_up_one_document_alone_and_is_told() {
-    let agent = mirroring("pve-1", "");
+fn blocked_path_affects_one_document_and_is_reported() {
+    let agent = start_with_mirror("pve-1", "");
     agent.create("north");
-    until("the mirror is there", SOON, || file(&agent, "@README").exists(), |is| *is);
-    fs::create_dir_all(file(&agent, "app/a.json/full")).expect("it can be made");
+    until("the mirror is there", SOON, || mirror_path(&agent, "@README").exists(), |is| *is);
+    fs::create_dir_all(mirror_path(&agent, "app/a.json/full")).expect("it can be made");
 
     agent.set("app/a", json!({"n": 1}));
     agent.set("app/b", json!({"n": 1}));
 
-    says(&agent, "app/b.json", &json!({"n": 1}));
-    let told = || agent.cli(&["settings", "status", "app/a", "--json"]).exits(0).json();
-    let why = |told: &Value| told[0]["uses"][0]["why"].is_string();
-    until("it says why", SOON, told, why);
+    wait_for_content(&agent, "app/b.json", &json!({"n": 1}));
+    let report = || agent.cli(&["settings", "status", "app/a", "--json"]).assert_exit(0).json();
+    let why = |report: &Value| report[0]["uses"][0]["why"].is_string();
+    until("it says why", SOON, report, why);
     let notices = agent.status()["notices"].clone();
     assert_eq!(notices[0]["kind"], "mirror", "{notices}");
-    fs::remove_dir_all(file(&agent, "app/a.json")).expect("it can be removed");
-    until("it is made good", LATER, || read(&file(&agent, "app/a.json")), |now| now["n"] == 1);
+    fs::remove_dir_all(mirror_path(&agent, "app/a.json")).expect("it can be removed");
+    until(
+        "it is made good",
+        LATER,
+        || read_json(&mirror_path(&agent, "app/a.json")),
+        |now| now["n"] == 1,
+    );
     let notices = || agent.status()["notices"].clone();
     until("the notice is cleared", SOON, notices, |notices| *notices == json!([]));
 }
 
 #[test]
-fn files_of_others_stay_and_a_folder_that_somebody_took_away_comes_back() {
-    let agent = mirroring("pve-1", "");
+fn mirror_keeps_foreign_files_and_recreates_directory() {
+    let agent = start_with_mirror("pve-1", "");
     agent.create("north");
     agent.set("app/a", json!({"n": 1}));
     agent.set("app/b", json!({"n": 1}));
-    says(&agent, "app/b.json", &json!({"n": 1}));
-    let other = file(&agent, "app/rendered.conf");
+    wait_for_content(&agent, "app/b.json", &json!({"n": 1}));
+    let other = mirror_path(&agent, "app/rendered.conf");
     fs::write(&other, "mine").expect("it can be written");
 
-    agent.cli(&["settings", "unset", "app/a"]).exits(0);
-    until("its file is gone", SOON, || file(&agent, "app/a.json").exists(), |is_there| !is_there);
+    agent.cli(&["settings", "unset", "app/a"]).assert_exit(0);
+    until(
+        "its file is gone",
+        SOON,
+        || mirror_path(&agent, "app/a.json").exists(),
+        |is_there| !is_there,
+    );
     // Renaming a node makes the mirror rescan all files.
-    agent.cli(&["rename", "pve-1", "pve-7"]).exits(0);
+    agent.cli(&["rename", "pve-1", "pve-7"]).assert_exit(0);
     agent.set("app/c", json!({"n": 1}));
-    says(&agent, "app/c.json", &json!({"n": 1}));
+    wait_for_content(&agent, "app/c.json", &json!({"n": 1}));
     assert!(other.exists());
 
     // Move it atomically: the mirror may still be writing the last document's second format.
     fs::rename(agent.file("settings"), agent.file("away")).expect("it can be moved");
-    until("all is there again", LATER, || read(&file(&agent, "app/b.json")), |now| now["n"] == 1);
+    until(
+        "all is there again",
+        LATER,
+        || read_json(&mirror_path(&agent, "app/b.json")),
+        |now| now["n"] == 1,
+    );
 }
 
 #[test]
-fn a_folder_that_holds_other_files_is_left_as_it_is() {
+fn mirror_refuses_non_empty_directory() {
     let agent = Agent::named("pve-1");
     let folder = agent.file("mine");
     fs::create_dir(&folder).expect("it can be made");
@@ -164,25 +185,25 @@ fn a_folder_that_holds_other_files_is_left_as_it_is() {
     agent.restart();
     agent.create("north");
     agent.set("app/a", json!({"n": 1}));
-    let told = || agent.status()["notices"].to_string();
-    until("it says why", SOON, told, |notices| notices.contains("a directory of its own"));
+    let report = || agent.status()["notices"].to_string();
+    until("it says why", SOON, report, |notices| notices.contains("a directory of its own"));
     let left: Vec<_> = fs::read_dir(&folder).expect("it is there").map(Result::unwrap).collect();
     assert_eq!(left.len(), 1, "{left:?}");
 }
 
 #[test]
-fn a_document_that_does_not_fit_its_schema_leaves_the_last_good_file() {
-    let agent = mirroring("pve-1", "");
+fn schema_violation_keeps_last_valid_file() {
+    let agent = start_with_mirror("pve-1", "");
     agent.create("north");
     agent.set("custom/app/web", json!({"port": 80}));
-    says(&agent, "custom/app/web.json", &json!({"port": 80}));
+    wait_for_content(&agent, "custom/app/web.json", &json!({"port": 80}));
     agent.set("custom/app", json!({"json_schema": {"required": ["host"]}}));
 
     agent.set("custom/app/web", json!({"port": 81}));
 
     let why = || agent.why_not_in_use("custom/app/web").to_string();
     until("it is held", SOON, why, |why| why.contains("does not fit the schema"));
-    assert_eq!(read(&file(&agent, "custom/app/web.json")), json!({"port": 80}));
+    assert_eq!(read_json(&mirror_path(&agent, "custom/app/web.json")), json!({"port": 80}));
     agent.set("custom/app/web", json!({"host": "a"}));
-    says(&agent, "custom/app/web.json", &json!({"host": "a", "port": 81}));
+    wait_for_content(&agent, "custom/app/web.json", &json!({"host": "a", "port": 81}));
 }

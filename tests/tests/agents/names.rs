@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -10,34 +10,34 @@ use serde_json::{Value, json};
 const CLASHES: usize = 8;
 
 #[test]
-fn a_new_name_is_told_by_events_and_outlives_a_restart() {
-    let mut fleet = Fleet::found(3);
+fn rename_emits_event_and_survives_restart() {
+    let mut fleet = Fleet::create(3);
     let mut events = fleet[2].events("events?follow=true");
 
     // One node renames another, and the third observes it.
-    fleet[0].cli(&["rename", "pve-2", "db-1"]).exits(0);
+    fleet[0].cli(&["rename", "pve-2", "db-1"]).assert_exit(0);
 
-    let told =
+    let reported =
         std::iter::from_fn(|| events.next(SOON)).find(|event| event.data["kind"] == "renamed");
-    let told = told.expect("a rename event is emitted").data;
+    let reported = reported.expect("a rename event is emitted").data;
     assert_eq!(
-        (&told["node"], told["message"].as_str().unwrap()),
+        (&reported["node"], reported["message"].as_str().unwrap()),
         (&json!("db-1"), "pve-2 is now named db-1")
     );
-    fleet.converged();
+    fleet.wait_converged();
     fleet.kill(&[0, 1, 2]);
     for n in 0..3 {
         fleet[n].restart();
     }
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     for agent in fleet.iter() {
-        assert_eq!(names(agent), ["db-1", "pve-1", "pve-3"]);
+        assert_eq!(member_names(agent), ["db-1", "pve-1", "pve-3"]);
     }
 }
 
 #[test]
-fn two_nodes_renamed_to_one_name_on_two_nodes_at_once_end_the_same_everywhere() {
-    let fleet = Fleet::found(3);
+fn concurrent_renames_to_same_name_converge() {
+    let fleet = Fleet::create(3);
     for round in 0..CLASHES {
         let name = format!("db-{round}");
         let rename = |on: &Agent, id: &Value| {
@@ -54,9 +54,9 @@ fn two_nodes_renamed_to_one_name_on_two_nodes_at_once_end_the_same_everywhere() 
 
         let given = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         assert!(given > 0, "{outcomes:?}");
-        fleet.converged();
+        fleet.wait_converged();
         // A persisted name may become visible slightly later.
-        let agreed = || fleet.iter().map(names).collect::<Vec<_>>();
+        let agreed = || fleet.iter().map(member_names).collect::<Vec<_>>();
         let shown =
             until("all show the same", SOON, agreed, |all| all.iter().all(|n| *n == all[0]));
         let holders = shown[0].iter().filter(|shown| **shown == name).count();
@@ -67,8 +67,8 @@ fn two_nodes_renamed_to_one_name_on_two_nodes_at_once_end_the_same_everywhere() 
 }
 
 #[test]
-fn of_two_admitted_under_one_name_by_two_sides_the_later_is_told_and_can_be_renamed() {
-    let mut fleet = Fleet::found(2);
+fn name_conflict_after_partition_suffixes_later_node() {
+    let mut fleet = Fleet::create(2);
     let tokens = [0, 1].map(|n: usize| fleet[n].invite(json!({"uses": "any"})));
     // The two members are never up together while each admits a "web".
     fleet.kill(&[1]);
@@ -87,13 +87,13 @@ fn of_two_admitted_under_one_name_by_two_sides_the_later_is_told_and_can_be_rena
 
     fleet.push(first);
     fleet.push(second);
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     let suffixed = format!("web~{}", &id[..8]);
     for agent in fleet.iter() {
         until(
             "the earlier has the name",
             LATER,
-            || names(agent),
+            || member_names(agent),
             |names| *names == ["pve-1", "pve-2", "web", &suffixed],
         );
     }
@@ -102,25 +102,28 @@ fn of_two_admitted_under_one_name_by_two_sides_the_later_is_told_and_can_be_rena
     assert_eq!(first.status()["notice"], Value::Null);
     let notice = second.status()["notice"].to_string();
     assert!(notice.contains(&format!("peerage rename {suffixed} NEW")), "{notice:?}");
-    second.cli(&["status"]).exits(0).says(&["web", "peerage rename"]);
-    let told = std::iter::from_fn(|| events.next(SOON));
-    let told = told.map(|event| event.data["message"].to_string());
+    second.cli(&["status"]).assert_exit(0).assert_stderr(&["web", "peerage rename"]);
+    let reported = std::iter::from_fn(|| events.next(SOON));
+    let reported = reported.map(|event| event.data["message"].to_string());
     let words = format!("peerage rename {suffixed} NEW");
-    assert!(told.into_iter().any(|message| message.contains(&words)), "an event reports it too");
+    assert!(
+        reported.into_iter().any(|message| message.contains(&words)),
+        "an event reports it too"
+    );
 
-    fleet[0].cli(&["rename", &suffixed, "web-2"]).exits(0);
+    fleet[0].cli(&["rename", &suffixed, "web-2"]).assert_exit(0);
 
     let notice = || fleet[3].status()["notice"].clone();
     until("there is nothing left to do", SOON, notice, Value::is_null);
     for agent in fleet.iter() {
         let renamed = ["pve-1", "pve-2", "web", "web-2"];
-        until("the new name is on all", SOON, || names(agent), |names| *names == renamed);
+        until("the new name is on all", SOON, || member_names(agent), |names| *names == renamed);
     }
 }
 
 #[test]
-fn names_that_differ_in_case_only_are_one_name() {
-    let mut fleet = Fleet::found(2);
+fn names_are_case_insensitive() {
+    let mut fleet = Fleet::create(2);
     let token = fleet[0].invite(json!({"node_name": "PVE-*"}));
     let taken = Agent::start("PVE-2");
     let refused = taken.join(&token).unwrap_err();
@@ -128,38 +131,41 @@ fn names_that_differ_in_case_only_are_one_name() {
     let third = Agent::start("Pve-3");
     third.join(&token).expect("the pattern is for names of any case");
     fleet.push(third);
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 
-    fleet[0].cli(&["rename", "pve-3", "PVE-1"]).exits(4).says(&["taken"]);
+    fleet[0].cli(&["rename", "pve-3", "PVE-1"]).assert_exit(4).assert_stderr(&["taken"]);
     // A node may change the case of its own name.
-    fleet[0].cli(&["rename", "PVE-3", "pve-3"]).exits(0).says(&["pve-3"]);
+    fleet[0].cli(&["rename", "PVE-3", "pve-3"]).assert_exit(0).assert_stderr(&["pve-3"]);
     for agent in fleet.iter() {
         let renamed = ["pve-1", "pve-2", "pve-3"];
-        until("the new name is on all", SOON, || names(agent), |names| *names == renamed);
+        until("the new name is on all", SOON, || member_names(agent), |names| *names == renamed);
     }
 }
 
 #[test]
-fn what_every_host_is_called_and_what_reads_as_an_address_names_no_node() {
-    let fleet = Fleet::found(1);
+fn localhost_and_addresses_are_invalid_names() {
+    let fleet = Fleet::create(1);
     let token = fleet[0].invite(json!({"uses": "any"}));
     let joiner = Agent::start("web1");
     for name in ["localhost", "LOCALHOST", "localhost.localdomain", "localhost4"] {
-        let refused = joiner.cli(&["join", &token, "--yes", "--name", name]).exits(2);
-        refused.says(&["every host calls itself that"]);
+        let refused = joiner.cli(&["join", &token, "--yes", "--name", name]).assert_exit(2);
+        refused.assert_stderr(&["every host calls itself that"]);
     }
     for name in ["10.0.0.1", "10", "fd00::1"] {
-        joiner.cli(&["join", &token, "--yes", "--name", name]).exits(2).says(&["address"]);
-        fleet[0].cli(&["rename", "pve-1", name]).exits(2).says(&["address"]);
+        joiner
+            .cli(&["join", &token, "--yes", "--name", name])
+            .assert_exit(2)
+            .assert_stderr(&["address"]);
+        fleet[0].cli(&["rename", "pve-1", name]).assert_exit(2).assert_stderr(&["address"]);
     }
     let mut agent = Agent::named("localhost");
     let ran = agent.run_to_end();
     assert_eq!(ran.code, 2, "the configuration says so: {}", ran.stderr);
-    ran.says(&["--name", "every host calls itself that"]);
+    ran.assert_stderr(&["--name", "every host calls itself that"]);
 }
 
 /// Returns the sorted member names.
-fn names(agent: &Agent) -> Vec<String> {
+fn member_names(agent: &Agent) -> Vec<String> {
     let members = agent.members();
     let mut names: Vec<_> =
         members.iter().map(|m| m["name"].as_str().unwrap_or_default().to_owned()).collect();
@@ -172,30 +178,30 @@ mod system {
     use std::process::{Command, Stdio};
 
     use peerage_tests::agent::die_with_parent;
-    use peerage_tests::command::clean;
-    use peerage_tests::{Ran, binary, command, require_programs, skipped};
+    use peerage_tests::command::clean_env;
+    use peerage_tests::{ProcessOutput, binary, command, report_skip, require_programs};
 
     use super::*;
 
     /// The agent must start anyway, because the host may get its name shortly after boot.
     #[test]
-    fn an_agent_on_a_host_without_a_name_of_its_own_runs_and_says_what_to_do() {
+    fn agent_named_localhost_starts_with_notice() {
         let home = tempfile::tempdir().unwrap();
         let socket = home.path().join("s");
         let mut host = Command::new("unshare");
         host.args(["--uts", "sh", "-c", "hostname localhost && exec \"$0\" \"$@\""]);
-        clean(&mut host);
+        clean_env(&mut host);
         require_programs(&["unshare", "hostname"]);
         let works = Command::new("unshare").args(["--uts", "hostname", "localhost"]).output();
         if !works.is_ok_and(|output| output.status.success()) {
-            return skipped("only root can give a host another name (unshare, hostname)");
+            return report_skip("only root can give a host another name (unshare, hostname)");
         }
         host.arg(binary::peerage()).args(["agent", "--listen", "127.0.0.1:0", "--socket"]);
         host.arg(&socket).arg("--data-dir").arg(home.path().join("data")).stderr(Stdio::null());
         die_with_parent(&mut host);
         let mut host = host.spawn().unwrap();
         let ask = |args: &[&str]| {
-            Ran::run(command::peerage().arg("--socket").arg(&socket).args(args), "")
+            ProcessOutput::run(command::peerage().arg("--socket").arg(&socket).args(args), "")
         };
 
         let status = || ask(&["status", "--json"]);
@@ -203,16 +209,18 @@ mod system {
         assert_eq!(status["node"]["name"], "localhost");
         let notice = status["notices"][0].to_string();
         assert!(notice.contains("every host calls itself that"), "{notice}");
-        ask(&["create", "north"]).exits(4).says(&[
+        ask(&["create", "north"]).assert_exit(4).assert_stderr(&[
             "localhost",
             "hostnamectl set-hostname",
             "name =",
         ]);
-        let fleet = Fleet::found(1);
+        let fleet = Fleet::create(1);
         let token = fleet[0].invite(json!({"uses": "any"}));
-        ask(&["join", &token, "--yes"]).exits(4).says(&["localhost", "peerage join --name"]);
-        ask(&["join", &token, "--yes", "--name", "web1"]).exits(0);
-        let notices = ask(&["status", "--json"]).exits(0).json()["notices"].clone();
+        ask(&["join", &token, "--yes"])
+            .assert_exit(4)
+            .assert_stderr(&["localhost", "peerage join --name"]);
+        ask(&["join", &token, "--yes", "--name", "web1"]).assert_exit(0);
+        let notices = ask(&["status", "--json"]).assert_exit(0).json()["notices"].clone();
         assert_eq!(notices, json!([]), "it has a name now");
         host.kill().unwrap();
         host.wait().unwrap();

@@ -1,33 +1,34 @@
 //! The sparse overlay of large clusters, in which each agent connects to only some members.
 
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 const NODES: usize = 14;
 
-fn unconnected(agent: &Agent) -> Vec<Value> {
+fn unconnected_members(agent: &Agent) -> Vec<Value> {
     agent.members().into_iter().filter(|member| member["path"] == "-").collect()
 }
 
 #[test]
-fn writes_vitals_deaths_and_goodbyes_reach_members_without_a_connection() {
+fn gossip_reaches_unconnected_members() {
     let mut fleet = Fleet::sparse(NODES);
-    let missing: usize = fleet.iter().map(|agent| unconnected(agent).len()).sum();
+    let missing: usize = fleet.iter().map(|agent| unconnected_members(agent).len()).sum();
     assert!(missing > NODES * (NODES - 1) / 4, "only {missing} connections are spared");
 
     fleet[3].set("notes/a", json!({"n": 1}));
-    fleet.all_read("notes/a", &json!({"n": 1}));
+    fleet.wait_for_fields("notes/a", &json!({"n": 1}));
     for agent in fleet.iter() {
-        let all_told = |members: &Vec<Value>| members.iter().all(|it| it["cpus"].is_number());
-        until("it has the metadata of all nodes", LATER, || agent.members(), all_told);
+        let has_all_metadata =
+            |members: &Vec<Value>| members.iter().all(|it| it["cpus"].is_number());
+        until("it has the metadata of all nodes", LATER, || agent.members(), has_all_metadata);
     }
 
     fleet.kill(&[NODES - 1]);
     drop(fleet.take(NODES - 1));
-    fleet.all_see("pve-14", &["down"], LATER);
+    fleet.wait_for_state("pve-14", &["down"], LATER);
     assert!(fleet.take(NODES - 2).stop().success());
-    fleet.all_see("pve-13", &["down"], SOON);
+    fleet.wait_for_state("pve-13", &["down"], SOON);
     for agent in fleet.iter() {
         assert!(agent.log().contains("pve-13 stopped: shut down gracefully"), "{}", agent.log());
         assert_eq!(agent.status()["members"]["down"], 2);
@@ -35,19 +36,19 @@ fn writes_vitals_deaths_and_goodbyes_reach_members_without_a_connection() {
 }
 
 #[test]
-fn a_member_without_a_connection_is_not_measured_until_it_is_asked_for() {
+fn unconnected_member_is_measured_on_demand() {
     let fleet = Fleet::sparse(NODES);
-    let agent = fleet.iter().max_by_key(|agent| unconnected(agent).len()).unwrap();
-    let member = unconnected(agent).remove(0);
+    let agent = fleet.iter().max_by_key(|agent| unconnected_members(agent).len()).unwrap();
+    let member = unconnected_members(agent).remove(0);
     assert_eq!((&member["state"], &member["rtt_ms"]), (&json!("alive"), &Value::Null));
-    assert!(agent.cli(&["members"]).exits(0).stdout.contains("not measured"));
+    assert!(agent.cli(&["members"]).assert_exit(0).stdout.contains("not measured"));
 
     let name = member["name"].as_str().unwrap();
-    let links = agent.cli(&["--json", "links", name]).exits(0).json();
+    let links = agent.cli(&["--json", "links", name]).assert_exit(0).json();
     assert!(links["path"] == "direct" && links["rtt_ms"].is_number(), "{links}");
 
     let paths = |command: &[&str]| -> Vec<Value> {
-        let rows = agent.cli(command).exits(0).json();
+        let rows = agent.cli(command).assert_exit(0).json();
         let cells = rows.as_array().unwrap().iter().flat_map(|row| row["to"].as_array().unwrap());
         cells.map(|to| to["path"].clone()).collect()
     };
@@ -55,6 +56,7 @@ fn a_member_without_a_connection_is_not_measured_until_it_is_asked_for() {
     let measured = || paths(&["--json", "reachability", "--measure"]);
     until("the map is full", SOON, measured, |all| *all == vec!["direct"; NODES * (NODES - 1)]);
 
-    let set = agent.cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"]).exits(0).stderr;
+    let set =
+        agent.cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"]).assert_exit(0).stderr;
     assert!(fleet.iter().all(|agent| agent.fields("notes/b")["n"] == "two"), "{set}");
 }

@@ -1,8 +1,8 @@
 //! Every reason to refuse a join. Each refusal reports its cause and changes no state.
 
-use peerage_tests::patience::{SOON, eventually, until};
-use peerage_tests::ports::Reserved;
-use peerage_tests::{Agent, Fleet, Ran};
+use peerage_tests::ports::ReservedPorts;
+use peerage_tests::wait::{SOON, eventually, until};
+use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};
 
 /// Exit code of a command that failed for a reason outside the agent.
@@ -12,23 +12,23 @@ const FAILED: i32 = 1;
 const REFUSED: i32 = 4;
 
 #[test]
-fn a_seed_that_does_not_answer_is_told_with_its_address() {
-    let mut fleet = pair();
+fn unreachable_seed_error_names_its_address() {
+    let mut fleet = start_seed_and_joiner();
     let token = fleet[0].invite(json!({"uses": "any"}));
     let address = format!("127.0.0.1:{}", fleet[0].port().unwrap());
     fleet.kill(&[0]);
 
-    join(&fleet[1], &token).exits(FAILED).says(&[&address]);
+    join(&fleet[1], &token).assert_exit(FAILED).assert_stderr(&[&address]);
 
     assert_eq!(fleet[1].status()["datacenter"], Value::Null);
     fleet[0].restart();
     assert_eq!(fleet[0].members().len(), 1);
-    join(&fleet[1], &token).exits(0);
+    join(&fleet[1], &token).assert_exit(0);
 }
 
 #[test]
 fn an_expired_token_is_refused() {
-    let fleet = pair();
+    let fleet = start_seed_and_joiner();
     let token = fleet[0].invite(json!({"ttl": "1s"}));
     until(
         "the token has expired",
@@ -36,28 +36,28 @@ fn an_expired_token_is_refused() {
         || fleet[1].client().post("inspect", &json!({ "token": token })).unwrap()["valid"].clone(),
         |valid| valid == false,
     );
-    refused(&fleet, &token, &["expired"]);
+    assert_refused(&fleet, &token, &["expired"]);
 }
 
 #[test]
 fn a_token_that_is_used_up_is_refused() {
-    let mut fleet = pair();
+    let mut fleet = start_seed_and_joiner();
     let token = fleet[0].invite(json!({"uses": 1}));
     let third = Agent::start("pve-3");
     third.join(&token).unwrap();
     fleet.push(third);
 
-    refused(&fleet, &token, &["used up"]);
+    assert_refused(&fleet, &token, &["used up"]);
 
     assert_eq!(fleet[0].client().get("invites").unwrap()[0]["state"], "used up");
 }
 
 #[test]
 fn a_revoked_token_is_refused_by_every_member() {
-    let mut fleet = Fleet::found(2);
+    let mut fleet = Fleet::create(2);
     let invite = fleet[0].client().post("invites", &json!({})).unwrap();
     let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
-    fleet[0].cli(&["invite", "revoke", id]).exits(0);
+    fleet[0].cli(&["invite", "revoke", id]).assert_exit(0);
     eventually("the other member knows", SOON, || {
         let invites = fleet[1].client().get("invites").unwrap();
         let known = invites.as_array().unwrap().iter().any(|invite| invite["state"] == "revoked");
@@ -66,96 +66,100 @@ fn a_revoked_token_is_refused_by_every_member() {
     fleet.kill(&[0]);
     let third = Agent::start("pve-3");
 
-    join(&third, token).exits(REFUSED).says(&["revoked"]);
+    join(&third, token).assert_exit(REFUSED).assert_stderr(&["revoked"]);
 
     assert_eq!(third.status()["datacenter"], Value::Null);
     assert_eq!(fleet[1].members().len(), 2);
 }
 
 #[test]
-fn a_token_without_its_secret_takes_the_password_and_no_other() {
-    let fleet = pair();
+fn token_without_secret_requires_correct_password() {
+    let fleet = start_seed_and_joiner();
     let invite = fleet[0].client().post("invites", &json!({"no_secret": true})).unwrap();
     let (token, password) = (&invite["token"], invite["password"].as_str().unwrap());
-    let before = seen(&fleet);
-    let post = |wishes: Value| fleet[1].client().post("join", &wishes);
+    let before = snapshot_state(&fleet);
+    let post = |request: Value| fleet[1].client().post("join", &request);
 
     let without = post(json!({ "token": token })).unwrap_err();
     let other = password.chars().rev().collect::<String>();
     let wrong = post(json!({ "token": token, "password": other })).unwrap_err();
 
     assert_eq!((without.code(), wrong.code()), ("refused", "refused"));
-    without.says(&["without its secret"]);
-    wrong.says(&["not the password"]);
-    assert_eq!(seen(&fleet), before);
+    without.assert_contains(&["without its secret"]);
+    wrong.assert_contains(&["not the password"]);
+    assert_eq!(snapshot_state(&fleet), before);
     post(json!({ "token": token, "password": password })).expect("the password opens it");
 }
 
 #[test]
-fn a_strict_token_admits_by_its_issuers_word_alone() {
-    let mut fleet = Fleet::found(2);
+fn strict_token_is_accepted_only_by_issuer() {
+    let mut fleet = Fleet::create(2);
     let third = Agent::start("pve-3");
     let token = fleet[0].invite(json!({"strict": true}));
     fleet.kill(&[0]);
 
-    join(&third, &token).exits(FAILED);
+    join(&third, &token).assert_exit(FAILED);
 
     assert_eq!(third.status()["datacenter"], Value::Null);
     assert_eq!(fleet[1].members().len(), 2);
     fleet[0].restart();
-    join(&third, &token).exits(0);
+    join(&third, &token).assert_exit(0);
 }
 
 #[test]
 fn a_name_that_is_taken_is_refused() {
-    let fleet = pair();
+    let fleet = start_seed_and_joiner();
     let token = fleet[0].invite(json!({"uses": "any"}));
-    let before = seen(&fleet);
+    let before = snapshot_state(&fleet);
 
     let answer = fleet[1].cli(&["join", &token, "--name", "pve-1", "--yes"]);
 
     let holder = fleet[0].status()["node"]["id"].as_str().unwrap()[..8].to_owned();
-    answer.exits(REFUSED).says(&["pve-1", "taken", &holder]);
-    assert_eq!(seen(&fleet), before);
+    answer.assert_exit(REFUSED).assert_stderr(&["pve-1", "taken", &holder]);
+    assert_eq!(snapshot_state(&fleet), before);
     fleet[1].join(&token).expect("under its own name it gets in");
 }
 
 #[test]
 fn a_name_outside_the_invitations_pattern_is_refused() {
-    let fleet = pair();
+    let fleet = start_seed_and_joiner();
     let token = fleet[0].invite(json!({"node_name": "web-*"}));
-    refused(&fleet, &token, &["web-*", "pve-2"]);
+    assert_refused(&fleet, &token, &["web-*", "pve-2"]);
 }
 
 #[test]
-fn a_seed_that_is_in_another_data_center_by_now_is_told_with_both_names() {
-    let fleet = pair();
+fn seed_in_another_cluster_error_names_both() {
+    let fleet = start_seed_and_joiner();
     let token = fleet[0].invite(json!({"uses": "any"}));
     fleet[0].client().post("leave?force=true", &json!({})).unwrap();
     fleet[0].create("south");
-    refused(&fleet, &token, &["north", "south"]);
+    assert_refused(&fleet, &token, &["north", "south"]);
 }
 
 #[test]
 fn a_member_does_not_join_again() {
-    let fleet = Fleet::found(2);
+    let fleet = Fleet::create(2);
     let other = Agent::start("oak-1");
     other.create("south");
-    let before = seen(&fleet);
+    let before = snapshot_state(&fleet);
 
-    join(&fleet[1], &other.invite(json!({}))).exits(REFUSED).says(&["already", "north"]);
+    join(&fleet[1], &other.invite(json!({})))
+        .assert_exit(REFUSED)
+        .assert_stderr(&["already", "north"]);
     // Join Information of the node's own cluster only reconnects, and admits no node.
-    join(&fleet[1], &fleet[0].invite(json!({}))).exits(0).says(&["already", "met pve-1"]);
+    join(&fleet[1], &fleet[0].invite(json!({})))
+        .assert_exit(0)
+        .assert_stderr(&["already", "met pve-1"]);
 
     assert_eq!(members(&fleet[1]), before[1]["members"]);
     assert_eq!(other.members().len(), 1);
 }
 
 #[test]
-fn an_altered_token_is_refused_before_anyone_is_asked() {
-    let fleet = pair();
+fn corrupt_token_is_refused_locally() {
+    let fleet = start_seed_and_joiner();
     let token = fleet[0].invite(json!({"uses": "any"}));
-    let before = seen(&fleet);
+    let before = snapshot_state(&fleet);
     let middle = token.len() / 2;
     let other = if token.as_bytes()[middle] == b'A' { 'B' } else { 'A' };
     let changed = format!("{}{other}{}", &token[..middle], &token[middle + 1..]);
@@ -167,31 +171,31 @@ fn an_altered_token_is_refused_before_anyone_is_asked() {
         assert!(!answer.stderr.trim().is_empty());
     }
 
-    assert_eq!(seen(&fleet), before);
+    assert_eq!(snapshot_state(&fleet), before);
 }
 
 #[test]
-fn a_node_that_cannot_be_dialled_back_is_refused_with_the_address_to_open() {
+fn dial_back_failure_names_address_to_open() {
     let mut fleet = Fleet::start(1);
     fleet[0].create("north");
     let token = fleet[0].invite(json!({"uses": "any"}));
     // Nothing listens at this address, so to the seed the joiner appears to be firewalled.
-    let closed = Reserved::any();
+    let closed = ReservedPorts::any();
     let address = format!("127.0.0.1:{}", closed.port());
     let mut joiner = Agent::named("pve-2").args(&["--advertise", &address]);
     joiner.restart();
     fleet.push(joiner);
-    let before = seen(&fleet);
+    let before = snapshot_state(&fleet);
 
     let answer = join(&fleet[1], &token);
 
     assert!([FAILED, REFUSED].contains(&answer.code), "{answer:?}");
-    answer.says(&[&address]);
-    assert_eq!(seen(&fleet), before);
+    answer.assert_stderr(&[&address]);
+    assert_eq!(snapshot_state(&fleet), before);
 }
 
 #[test]
-fn an_unattended_join_that_is_refused_leaves_the_agent_up_and_says_why() {
+fn refused_unattended_join_keeps_agent_running() {
     let founder = Agent::start("pve-1");
     founder.create("north");
     let token = founder.invite(json!({"node_name": "web-*"}));
@@ -208,26 +212,26 @@ fn an_unattended_join_that_is_refused_leaves_the_agent_up_and_says_why() {
 }
 
 /// Starts a one-node cluster "north" and a standalone node.
-fn pair() -> Fleet {
+fn start_seed_and_joiner() -> Fleet {
     let fleet = Fleet::start(2);
     fleet[0].create("north");
     fleet
 }
 
-fn join(joiner: &Agent, token: &str) -> Ran {
+fn join(joiner: &Agent, token: &str) -> ProcessOutput {
     joiner.cli(&["join", token, "--yes"])
 }
 
 /// Asserts that the second node's join is refused with `words` and that no node's state changes.
 #[track_caller]
-fn refused(fleet: &Fleet, token: &str, words: &[&str]) {
-    let before = seen(fleet);
-    join(&fleet[1], token).exits(REFUSED).says(words);
-    assert_eq!(seen(fleet), before);
+fn assert_refused(fleet: &Fleet, token: &str, words: &[&str]) {
+    let before = snapshot_state(fleet);
+    join(&fleet[1], token).assert_exit(REFUSED).assert_stderr(words);
+    assert_eq!(snapshot_state(fleet), before);
 }
 
 /// Returns the state that a refusal must not change.
-fn seen(fleet: &Fleet) -> Vec<Value> {
+fn snapshot_state(fleet: &Fleet) -> Vec<Value> {
     let of = |agent: &Agent| {
         let status = agent.status();
         json!({
@@ -263,6 +267,6 @@ mod system {
         joiner.set_clock("+120s");
         joiner.restart();
         fleet.push(joiner);
-        refused(&fleet, &token, &["clock"]);
+        assert_refused(&fleet, &token, &["clock"]);
     }
 }

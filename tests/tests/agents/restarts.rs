@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 const KILLS: u64 = 20;
 
 #[test]
-fn a_killed_node_returns_with_its_data_and_without_a_token() {
-    let mut fleet = Fleet::found(3);
+fn killed_node_rejoins_with_data_and_no_token() {
+    let mut fleet = Fleet::create(3);
     let id = fleet[1].status()["node"]["id"].clone();
     fleet[1].set("a/b", json!({"x": 1}));
     fleet.kill(&[1]);
@@ -23,14 +23,14 @@ fn a_killed_node_returns_with_its_data_and_without_a_token() {
 
     assert_eq!(fleet[1].fields("a/b"), json!({"x": 1}), "before it met anyone");
     assert_eq!(fleet[1].status()["node"]["id"], id);
-    fleet.all_see_all();
-    fleet.all_read("a/b", &json!({"x": 1}));
-    fleet.all_read("a/c", &json!({"x": 2}));
+    fleet.wait_all_alive();
+    fleet.wait_for_fields("a/b", &json!({"x": 1}));
+    fleet.wait_for_fields("a/c", &json!({"x": 2}));
 }
 
 #[test]
-fn all_nodes_go_off_and_come_on_in_any_order() {
-    let mut fleet = Fleet::found(4);
+fn cluster_survives_full_restart_in_any_order() {
+    let mut fleet = Fleet::create(4);
     for (round, order) in [[0, 1, 2, 3], [3, 1, 0, 2], [2, 3, 1, 0]].into_iter().enumerate() {
         for i in 0..4 {
             fleet[i].set(&format!("docs/{i}"), json!({ "round": round }));
@@ -40,31 +40,31 @@ fn all_nodes_go_off_and_come_on_in_any_order() {
             fleet[i].restart();
             assert_eq!(fleet[i].fields(&format!("docs/{i}")), json!({ "round": round }));
         }
-        fleet.all_see_all();
+        fleet.wait_all_alive();
         for i in 0..4 {
-            fleet.all_read(&format!("docs/{i}"), &json!({ "round": round }));
+            fleet.wait_for_fields(&format!("docs/{i}"), &json!({ "round": round }));
         }
-        fleet.converged();
+        fleet.wait_converged();
     }
 }
 
 #[test]
-fn the_last_to_go_off_may_be_the_only_one_to_come_on() {
-    let mut fleet = Fleet::found(3);
+fn single_node_works_after_full_shutdown() {
+    let mut fleet = Fleet::create(3);
     fleet[0].set("a/b", json!({"x": 1}));
-    fleet.converged();
+    fleet.wait_converged();
     fleet.kill(&[0, 1, 2]);
     fleet[2].restart();
     assert_eq!(fleet[2].fields("a/b"), json!({"x": 1}));
     fleet[2].set("a/b", json!({"x": 2}));
     fleet[0].restart();
     fleet[1].restart();
-    fleet.all_read("a/b", &json!({"x": 2}));
+    fleet.wait_for_fields("a/b", &json!({"x": 2}));
 }
 
 #[test]
-fn every_acknowledged_write_survives_twenty_kills_in_the_middle_of_writing() {
-    let mut fleet = Fleet::found(3);
+fn acknowledged_writes_survive_repeated_kills() {
+    let mut fleet = Fleet::create(3);
     let mut acknowledged: Vec<(String, u64)> = Vec::new();
     for round in 0..KILLS {
         let path = format!("round/{round}");
@@ -97,8 +97,8 @@ fn every_acknowledged_write_survives_twenty_kills_in_the_middle_of_writing() {
         let found = fleet[1].fields(path)["i"].as_u64();
         assert!(found == Some(*last) || found == Some(last + 1), "{path}: {found:?}, not {last}");
     }
-    fleet.all_see_all();
-    fleet.converged();
+    fleet.wait_all_alive();
+    fleet.wait_converged();
     for agent in fleet.iter() {
         for (path, last) in &acknowledged {
             let found = agent.fields(path)["i"].as_u64();
@@ -111,17 +111,17 @@ fn every_acknowledged_write_survives_twenty_kills_in_the_middle_of_writing() {
 }
 
 #[test]
-fn a_disk_that_was_rolled_back_gets_back_what_it_lost() {
-    let mut fleet = Fleet::found(3);
-    let documents = rolled_back(&mut fleet);
+fn rolled_back_disk_recovers_lost_writes() {
+    let mut fleet = Fleet::create(3);
+    let documents = roll_back_disk(&mut fleet);
 
-    comes_back_whole(&mut fleet, documents);
+    assert_recovers(&mut fleet, documents);
 }
 
 #[test]
-fn a_rolled_back_node_that_writes_before_it_meets_anyone_loses_nothing() {
-    let mut fleet = Fleet::found(3);
-    let documents = rolled_back(&mut fleet);
+fn rolled_back_node_writing_offline_loses_nothing() {
+    let mut fleet = Fleet::create(3);
+    let documents = roll_back_disk(&mut fleet);
     let digests = || (fleet[0].digest(), fleet[2].digest());
     until("two disks hold it", SOON, digests, |(one, other)| one == other);
     fleet.kill(&[0, 2]);
@@ -135,71 +135,71 @@ fn a_rolled_back_node_that_writes_before_it_meets_anyone_loses_nothing() {
     fleet[0].restart();
     fleet[2].restart();
 
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     for i in 0..documents.len() + 3 {
-        fleet.all_read(&format!("alone/{i}"), &json!({ "i": i }));
+        fleet.wait_for_fields(&format!("alone/{i}"), &json!({ "i": i }));
     }
     for path in documents {
-        fleet.all_read(&path, &json!({"kept": path}));
+        fleet.wait_for_fields(&path, &json!({"kept": path}));
     }
-    fleet.converged();
+    fleet.wait_converged();
 }
 
 #[test]
-fn what_was_removed_leaves_nothing_once_all_members_agree() {
-    let mut fleet = Fleet::found(3);
+fn gc_round_drops_all_tombstones() {
+    let mut fleet = Fleet::create(3);
     fleet[0].set("a/b", json!({"x": 1}));
     for round in 0..3 {
         fleet[1].stop();
         fleet[1].restart();
         fleet[1].set("a/b", json!({ "x": round }));
     }
-    fleet.all_see_all();
-    fleet[2].cli(&["settings", "unset", "a/b"]).exits(0);
-    fleet.converged();
-    forget_all(&fleet);
-    let room = fleet[0].status()["settings"]["room"].clone();
-    assert!(room["writers"].as_u64() <= Some(3), "{room}");
+    fleet.wait_all_alive();
+    fleet[2].cli(&["settings", "unset", "a/b"]).assert_exit(0);
+    fleet.wait_converged();
+    collect_garbage(&fleet);
+    let usage = fleet[0].status()["settings"]["room"].clone();
+    assert!(usage["writers"].as_u64() <= Some(3), "{usage}");
     fleet[1].set("a/b", json!({"x": 7}));
-    fleet.all_read("a/b", &json!({"x": 7}));
-    fleet.converged();
+    fleet.wait_for_fields("a/b", &json!({"x": 7}));
+    fleet.wait_converged();
 }
 
 /// The disk holds a document that the others have deleted and whose tombstone they have collected.
 #[test]
-fn a_disk_from_before_what_all_forgot_brings_nothing_back() {
-    let mut fleet = Fleet::found(3);
+fn disk_older_than_gc_resurrects_nothing() {
+    let mut fleet = Fleet::create(3);
     fleet[0].set("gone", json!({"x": 1}));
-    let documents = rolled_back_after(&mut fleet, |fleet| {
-        fleet[0].cli(&["settings", "unset", "gone"]).exits(0);
-        fleet.converged();
-        forget_all(fleet);
+    let documents = roll_back_disk_after(&mut fleet, |fleet| {
+        fleet[0].cli(&["settings", "unset", "gone"]).assert_exit(0);
+        fleet.wait_converged();
+        collect_garbage(fleet);
     });
 
-    comes_back_whole(&mut fleet, documents);
-    fleet.all_read("gone", &Value::Null);
+    assert_recovers(&mut fleet, documents);
+    fleet.wait_for_fields("gone", &Value::Null);
 }
 
 /// Starts the second node on its old disk, and asserts that it recovers `documents` and can write.
-fn comes_back_whole(fleet: &mut Fleet, documents: Vec<String>) {
+fn assert_recovers(fleet: &mut Fleet, documents: Vec<String>) {
     fleet[1].restart();
     fleet[1].set("new/a", json!({"x": 1}));
 
-    fleet.all_see_all();
-    fleet.all_read("new/a", &json!({"x": 1}));
+    fleet.wait_all_alive();
+    fleet.wait_for_fields("new/a", &json!({"x": 1}));
     for path in documents {
-        fleet.all_read(&path, &json!({"kept": path}));
+        fleet.wait_for_fields(&path, &json!({"kept": path}));
     }
-    fleet.converged();
+    fleet.wait_converged();
 }
 
 /// Runs a GC round and waits until all members have dropped their tombstones.
-fn forget_all(fleet: &Fleet) {
-    fleet[0].cli(&["settings", "compact"]).exits(0);
+fn collect_garbage(fleet: &Fleet) {
+    fleet[0].cli(&["settings", "compact"]).assert_exit(0);
     for agent in fleet.iter() {
-        let room = || agent.status()["settings"]["room"].clone();
-        let is_done = |room: &Value| room["marker_bytes"] == 0 && room["agreements"] != 0;
-        until("nothing is left of what was removed", LATER, room, is_done);
+        let usage = || agent.status()["settings"]["room"].clone();
+        let is_done = |usage: &Value| usage["marker_bytes"] == 0 && usage["agreements"] != 0;
+        until("nothing is left of what was removed", LATER, usage, is_done);
     }
 }
 
@@ -208,23 +208,23 @@ fn a_second_agent_on_the_same_data_is_refused() {
     let fleet = Fleet::start(1);
     let data = fleet[0].data();
 
-    let ended = Agent::named("twin").on_data(data.into()).run_to_end();
+    let ended = Agent::named("twin").with_data_dir(data.into()).run_to_end();
 
     assert_ne!(ended.code, 0);
-    ended.says(&[data.to_str().unwrap()]);
+    ended.assert_stderr(&[data.to_str().unwrap()]);
     assert_eq!(fleet[0].status()["node"]["name"], "pve-1");
 }
 
 /// Snapshots the second node's disk, writes and replicates five documents, then restores the
 /// snapshot. Leaves the node stopped and returns the paths written.
-fn rolled_back(fleet: &mut Fleet) -> Vec<String> {
-    rolled_back_after(fleet, |_| ())
+fn roll_back_disk(fleet: &mut Fleet) -> Vec<String> {
+    roll_back_disk_after(fleet, |_| ())
 }
 
-/// Like [`rolled_back`], but also runs a callback before the snapshot is restored.
-fn rolled_back_after(fleet: &mut Fleet, happens: impl FnOnce(&mut Fleet)) -> Vec<String> {
+/// Like [`roll_back_disk`], but also runs a callback before the snapshot is restored.
+fn roll_back_disk_after(fleet: &mut Fleet, before_restore: impl FnOnce(&mut Fleet)) -> Vec<String> {
     fleet[1].set("before/a", json!({"kept": "before/a"}));
-    fleet.converged();
+    fleet.wait_converged();
     fleet[1].stop();
     let disk = fleet[1].file("disk");
     fleet[1].save_disk(&disk);
@@ -237,8 +237,8 @@ fn rolled_back_after(fleet: &mut Fleet, happens: impl FnOnce(&mut Fleet)) -> Vec
         let read = || fleet[0].fields(path);
         until("another node has it", LATER, read, |fields| *fields != Value::Null);
     }
-    fleet.all_see_all();
-    happens(fleet);
+    fleet.wait_all_alive();
+    before_restore(fleet);
     fleet[1].kill();
     fleet[1].restore_disk(&disk);
     documents.push("before/a".to_owned());

@@ -4,10 +4,10 @@
 use std::fs;
 use std::path::PathBuf;
 
-use peerage_tests::hands::Hands;
-use peerage_tests::pages::ask_with_token;
-use peerage_tests::patience::{LATER, until};
-use peerage_tests::servers::{Protocol, Server};
+use peerage_tests::helper::HelperProcess;
+use peerage_tests::https::request_with_token;
+use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -22,12 +22,12 @@ const PBS: &str = "storage/pbs";
 /// administrator, and the token of an editor.
 struct Cluster {
     fleet: Fleet,
-    _helpers: Vec<Hands>,
+    _helpers: Vec<HelperProcess>,
     /// Directory to which both nodes write rendered templates.
     folder: tempfile::TempDir,
-    trusted: Server,
+    trusted: RecordingServer,
     /// Server controlled by the editor.
-    rogue: Server,
+    rogue: RecordingServer,
     token: String,
 }
 
@@ -38,19 +38,21 @@ impl Cluster {
             let mirror = agent.file("settings");
             agent.config(&format!("mirror = {mirror:?}\nmirror_secrets = true"))
         };
-        let fleet = Fleet::found_of(vec![mirrored("pve-1"), mirrored("pve-2")]);
+        let fleet = Fleet::create_from(vec![mirrored("pve-1"), mirrored("pve-2")]);
         let folder = tempfile::tempdir().expect("a folder can be made");
         let allowed = format!("[[folder]]\npath = {:?}\nsecrets = true\n", folder.path());
-        let _helpers = fleet.iter().map(|agent| Hands::beside(agent, &allowed)).collect();
-        let admin = |line: &str| fleet[0].cli(&Vec::from_iter(line.split(' '))).exits(0).stdout;
+        let _helpers =
+            fleet.iter().map(|agent| HelperProcess::start_for(agent, &allowed)).collect();
+        let admin =
+            |line: &str| fleet[0].cli(&Vec::from_iter(line.split(' '))).assert_exit(0).stdout;
         admin("user add eve");
         admin("grant add --to user:eve --role SettingsEditor --path /");
         let token = admin("token create edit --user eve --scope all").trim().to_owned();
         admin(&format!("settings set app/db password=db-{SECRET} --secret"));
-        let [trusted, rogue] = [Protocol::Http; 2].map(Server::start);
+        let [trusted, rogue] = [Protocol::Http; 2].map(RecordingServer::start);
         let cluster = Self { fleet, _helpers, folder, trusted, rogue, token };
         cluster.configure(0);
-        cluster.fleet.converged();
+        cluster.fleet.wait_converged();
         for agent in cluster.fleet.iter() {
             let reveal = || agent.cli(&["settings", "get", INFLUX, "token", "--reveal"]).code;
             until("it has the key of the secrets", LATER, reveal, |code| *code == 0);
@@ -92,7 +94,7 @@ impl Cluster {
     fn edit(&self, node: usize, line: &str, body: &Value) -> u16 {
         let line = line.replacen(' ', " /api/v1/", 1);
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (status, answer) = ask_with_token(&self.fleet[node], &self.token, &line, &body);
+        let (status, answer) = request_with_token(&self.fleet[node], &self.token, &line, &body);
         assert!(!answer.contains(SECRET), "{line} {body}: {answer}");
         status
     }
@@ -115,12 +117,13 @@ impl Cluster {
     /// Starts the node that is stopped, and waits until both have merged.
     fn heal(&mut self, stopped: usize) {
         self.fleet[stopped].restart();
-        self.fleet.converged();
+        self.fleet.wait_converged();
     }
 
     /// Returns the latest stamp of a document on the first node.
     fn stamp(&self, path: &str) -> Value {
-        self.fleet[0].cli(&["settings", "get", path, "--json"]).exits(0).json()["stamp"].clone()
+        self.fleet[0].cli(&["settings", "get", path, "--json"]).assert_exit(0).json()["stamp"]
+            .clone()
     }
 
     /// Waits until the template is rendered or has failed.
@@ -135,7 +138,7 @@ impl Cluster {
     #[track_caller]
     fn assert_no_leak(&self, context: &str) {
         assert_eq!(self.rogue.count(SECRET), 0, "the editor's server got a secret: {context}");
-        let leaked = self.trusted.got().into_iter().filter(|request| request.contains(SECRET));
+        let leaked = self.trusted.received().into_iter().filter(|request| request.contains(SECRET));
         assert_eq!(leaked.filter(|it| !it.contains("bucket=peerage")).count(), 0, "{context}");
         for entry in fs::read_dir(self.folder.path()).expect("it is there").flatten() {
             let text = fs::read_to_string(entry.path()).unwrap_or_default();
@@ -160,10 +163,10 @@ fn fingerprint() -> String {
 #[test]
 fn revert_by_node_cannot_move_a_secret_to_another_file_or_server() {
     let cluster = Cluster::start();
-    cluster.fleet.converged();
+    cluster.fleet.wait_converged();
     assert_eq!(cluster.patch(1, TEMPLATE, json!({"unset": ["secrets"]})), 200);
     assert_eq!(cluster.patch(1, INFLUX, json!({"unset": ["token"]})), 200);
-    cluster.fleet.converged();
+    cluster.fleet.wait_converged();
     assert_eq!(cluster.patch(0, TEMPLATE, json!({"set": {"file": cluster.file("loot")}})), 200);
     assert_eq!(cluster.patch(0, INFLUX, json!({"set": {"port": cluster.rogue.port}})), 200);
 
@@ -177,7 +180,7 @@ fn revert_by_node_cannot_move_a_secret_to_another_file_or_server() {
     // The administrator may undo the same writes, but does not thereby approve a mixture of them
     // and the editor's.
     let revert = ["settings", "revert", "--by", "pve-2", "--since", "1h"];
-    cluster.fleet[0].cli(&revert).exits(0);
+    cluster.fleet[0].cli(&revert).assert_exit(0);
     assert!(!cluster.send_metrics(0));
     cluster.await_template(0);
     cluster.assert_no_leak("after the revert");
@@ -186,14 +189,15 @@ fn revert_by_node_cannot_move_a_secret_to_another_file_or_server() {
 #[test]
 fn revert_of_everything_cannot_restore_a_template_that_uses_secrets() {
     let cluster = Cluster::start();
-    let history = cluster.fleet[0].cli(&["settings", "history", PBS, "--json"]).exits(0).json();
-    cluster.fleet[0].cli(&["settings", "unset", TEMPLATE]).exits(0);
+    let history =
+        cluster.fleet[0].cli(&["settings", "history", PBS, "--json"]).assert_exit(0).json();
+    cluster.fleet[0].cli(&["settings", "unset", TEMPLATE]).assert_exit(0);
     fs::remove_file(cluster.file("db.conf")).expect("it was written");
     let at = history[0]["at"].as_str().expect("it has a time");
 
     assert_eq!(cluster.edit(0, "POST revert", &json!({"at": at})), 403);
 
-    cluster.fleet[0].cli(&["settings", "revert", "--all", "--at", at]).exits(0);
+    cluster.fleet[0].cli(&["settings", "revert", "--all", "--at", at]).assert_exit(0);
     cluster.await_file("db.conf");
 }
 
@@ -212,10 +216,10 @@ fn merged_edits_withhold_the_secret_until_an_administrator_approves() {
     cluster.assert_no_leak("after the merge");
     let admin = &cluster.fleet[0];
     for command in ["get", "status"] {
-        let told = admin.cli(&["settings", command, INFLUX]).exits(0);
-        assert!((told.stdout + &told.stderr).contains("settings approve"), "{command}");
+        let output = admin.cli(&["settings", command, INFLUX]).assert_exit(0);
+        assert!((output.stdout + &output.stderr).contains("settings approve"), "{command}");
     }
-    let pending = admin.cli(&["settings", "approve", "--json"]).exits(0).json();
+    let pending = admin.cli(&["settings", "approve", "--json"]).assert_exit(0).json();
     assert_eq!(pending[0]["path"], INFLUX);
     assert_eq!(pending[0]["destination"]["port"], cluster.rogue.port);
     // Neither the editor nor an unrelated write of the administrator approves it.
@@ -223,10 +227,10 @@ fn merged_edits_withhold_the_secret_until_an_administrator_approves() {
     admin.set(INFLUX, json!({"comment": "looked at"}));
     assert!(!cluster.send_metrics(0));
 
-    admin.cli(&["settings", "approve", INFLUX, "--yes"]).exits(0);
-    cluster.fleet.converged();
+    admin.cli(&["settings", "approve", INFLUX, "--yes"]).assert_exit(0);
+    cluster.fleet.wait_converged();
     assert!(cluster.send_metrics(1));
-    cluster.rogue.gets(&[&format!("rotated-{SECRET}")]);
+    cluster.rogue.wait_for(&[&format!("rotated-{SECRET}")]);
     let events = || cluster.fleet[1].cli(&["events"]).stdout;
     until("the other node reports it", LATER, events, |events| events.contains("approved by"));
 }
@@ -245,13 +249,13 @@ fn approval_makes_a_failed_template_render() {
     }
     let _ = fs::remove_file(cluster.file("moved"));
 
-    cluster.fleet[0].cli(&["settings", "approve", TEMPLATE, "--yes"]).exits(0);
+    cluster.fleet[0].cli(&["settings", "approve", TEMPLATE, "--yes"]).assert_exit(0);
 
     cluster.await_file("moved");
 }
 
 #[test]
-fn expired_trial_cannot_bring_back_a_destination_that_nobody_saw() {
+fn expired_trial_cannot_restore_unapproved_destination() {
     let cluster = Cluster::start();
     let own = json!({"set": {"token": "her own", "port": cluster.rogue.port}});
     assert_eq!(cluster.patch(0, INFLUX, own), 200);
@@ -268,7 +272,7 @@ fn expired_trial_cannot_bring_back_a_destination_that_nobody_saw() {
 }
 
 #[test]
-fn every_destination_field_is_guarded_and_other_fields_are_not() {
+fn only_destination_fields_are_guarded() {
     let cluster = Cluster::start();
     let admin = &cluster.fleet[0];
     admin.set("storage/rbd", json!({"type": "rbd", "monhost": ["10.0.0.1"], "keyring": SECRET}));
@@ -375,7 +379,7 @@ mod system {
     #[test]
     fn random_edits_across_partitions_leak_no_secret() {
         let (mut accepted, mut refused, mut sent) = (0, 0, 0);
-        let is_soak = soak::seconds("PEERAGE_TESTS_SOAK").is_some();
+        let is_soak = soak::env_duration("PEERAGE_TESTS_SOAK").is_some();
         for seed in 0..if is_soak { SOAK_SEEDS } else { SEEDS } {
             let (mut cluster, mut rng) = (Cluster::start(), StdRng::seed_from_u64(seed));
             let (mut alone, mut log) = (None::<usize>, format!("seed {seed}"));
@@ -407,7 +411,7 @@ mod system {
                 accepted += usize::from(status == 200);
                 refused += usize::from(status == 403);
                 if alone.is_none() {
-                    cluster.fleet.converged();
+                    cluster.fleet.wait_converged();
                 }
                 cluster.send_metrics(node);
                 cluster.await_template(node);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use peerage_tests::patience::{SOON, until};
+use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Agent, Fleet, process};
 use rustix::process::Signal;
 
@@ -20,7 +20,7 @@ const STRAY: [(&str, Signal); 9] = [
 ];
 
 #[test]
-fn a_stray_signal_is_a_line_in_the_log_and_the_agent_goes_on() {
+fn stray_signal_is_logged_and_ignored() {
     let agent = Agent::start("pve-1");
     for (name, stray) in STRAY {
         process::signal(agent.pid(), stray);
@@ -37,7 +37,7 @@ fn a_stray_signal_is_a_line_in_the_log_and_the_agent_goes_on() {
 }
 
 #[test]
-fn a_hangup_reads_the_configuration_anew_and_takes_over_what_it_can() {
+fn sighup_reloads_configuration() {
     let mut agent = Agent::named("pve-1").config("log = \"warn\"\n");
     agent.restart();
     assert_eq!(agent.log(), "", "only warnings are logged");
@@ -56,18 +56,18 @@ fn a_hangup_reads_the_configuration_anew_and_takes_over_what_it_can() {
 }
 
 #[test]
-fn a_signal_to_stop_is_a_goodbye() {
+fn stop_signal_sends_leave_message() {
     for (name, stop) in [
         ("SIGTERM", Signal::TERM),
         ("SIGINT", Signal::INT),
         ("SIGQUIT", Signal::QUIT),
         ("SIGPWR", Signal::POWER),
     ] {
-        let mut fleet = Fleet::found(2);
+        let mut fleet = Fleet::create(2);
         let mut leaver = fleet.take(1);
         process::signal(leaver.pid(), stop);
-        assert!(leaver.ended().success(), "{name}: {}", leaver.log());
-        let events = || fleet[0].cli(&["events"]).exits(0).stdout;
+        assert!(leaver.wait_for_exit().success(), "{name}: {}", leaver.log());
+        let events = || fleet[0].cli(&["events"]).assert_exit(0).stdout;
         until(&format!("{name} is seen as a graceful stop"), SOON, events, |events| {
             events.lines().any(|line| line.contains("stopped") && line.contains(leaver.name()))
         });

@@ -4,58 +4,61 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use peerage_tests::client::Events;
-use peerage_tests::patience::{LATER, SOON};
-use peerage_tests::{Agent, Fleet, Ran, binary, command};
+use peerage_tests::wait::{LATER, SOON};
+use peerage_tests::{Agent, Fleet, ProcessOutput, binary, command};
 use serde_json::{Value, json};
 
 #[test]
-fn an_agent_that_cannot_be_reached_is_told_with_five() {
+fn unreachable_agent_exits_5() {
     let mut agent = Agent::start("pve-1");
     let socket = agent.socket();
     agent.kill();
     for args in [&["status"][..], &["members"], &["settings", "get", "a/b"], &["create", "x"]] {
-        agent.cli(args).exits(5).says(&[socket.to_str().unwrap()]);
+        agent.cli(args).assert_exit(5).assert_stderr(&[socket.to_str().unwrap()]);
     }
 }
 
 #[test]
-fn a_command_line_that_makes_no_sense_ends_with_two() {
+fn usage_error_exits_2() {
     let agent = Agent::start("pve-1");
     for args in [&["frobnicate"][..], &["settings", "set"], &["status", "--what"]] {
-        agent.cli(args).exits(2);
+        agent.cli(args).assert_exit(2);
     }
 }
 
 #[test]
-fn the_command_alone_teaches_the_way_in() {
-    let alone = Ran::run(&mut command::peerage(), "");
-    let said = format!("{}{}", alone.stdout, alone.stderr);
+fn bare_command_shows_getting_started() {
+    let alone = ProcessOutput::run(&mut command::peerage(), "");
+    let output = format!("{}{}", alone.stdout, alone.stderr);
     for word in ["create", "invite", "join"] {
-        assert!(said.contains(word), "{word:?} is not in {said}");
+        assert!(output.contains(word), "{word:?} is not in {output}");
     }
-    let help = Ran::run(command::peerage().arg("--help"), "").exits(0);
+    let help = ProcessOutput::run(command::peerage().arg("--help"), "").assert_exit(0);
     assert!(help.stdout.contains("create") && help.stdout.contains("settings"), "{}", help.stdout);
 }
 
 #[test]
-fn global_flags_stand_anywhere() {
+fn global_flags_work_in_any_position() {
     let agent = Agent::start("pve-1");
     let socket = agent.socket();
     let socket = socket.to_str().unwrap();
     let orders =
         [["--json", "--socket", socket, "status"], ["status", "--json", "--socket", socket]];
     for order in orders {
-        let answer = Ran::run(command::peerage().args(order), "").exits(0).json();
+        let answer = ProcessOutput::run(command::peerage().args(order), "").assert_exit(0).json();
         assert_eq!(answer["node"]["name"], "pve-1");
     }
     let mut by_environment = command::peerage();
     by_environment.env("PEERAGE_SOCKET", socket).args(["status", "--json"]);
-    assert_eq!(Ran::run(&mut by_environment, "").exits(0).json()["node"]["name"], "pve-1");
+    assert_eq!(
+        ProcessOutput::run(&mut by_environment, "").assert_exit(0).json()["node"]["name"],
+        "pve-1"
+    );
 }
 
 #[test]
-fn what_the_command_prints_as_json_is_what_the_socket_answers() {
-    let fleet = Fleet::found(2);
+fn cli_json_matches_api_response() {
+    let fleet = Fleet::create(2);
     fleet[0].set("a/b", json!({"x": 1}));
     let pairs = [
         (&["members"][..], "members"),
@@ -65,7 +68,7 @@ fn what_the_command_prints_as_json_is_what_the_socket_answers() {
         (&["invite", "list"], "invites"),
     ];
     for (args, path) in pairs {
-        let printed = fleet[0].cli(&[args, &["--json"]].concat()).exits(0).json();
+        let printed = fleet[0].cli(&[args, &["--json"]].concat()).assert_exit(0).json();
         let answered = fleet[0].client().get(path).unwrap();
         // Compare only the keys, since ages and round-trip times vary.
         assert_eq!(keys(&printed), keys(&answered), "{path}");
@@ -83,7 +86,7 @@ fn every_error_is_a_code_a_message_and_a_hint() {
         ("POST", "inspect", Some(json!({"token": "hello"})), 400),
     ];
     for (method, path, body, status) in cases {
-        let answer = agent.client().ask(method, path, body.as_ref()).unwrap();
+        let answer = agent.client().request(method, path, body.as_ref()).unwrap();
         assert!((400..500).contains(&answer.status), "{method} {path}: {answer:?}");
         if path != "settings/a/b" && path != "inspect" {
             assert_eq!(answer.status, status, "{method} {path}: {answer:?}");
@@ -95,21 +98,25 @@ fn every_error_is_a_code_a_message_and_a_hint() {
 }
 
 #[test]
-fn a_socket_whose_path_is_too_long_is_told_by_its_length_to_the_agent_and_to_the_command() {
+fn overlong_socket_path_error_shows_length() {
     let long = format!("/tmp/{}.sock", "x".repeat(110));
-    let told = ["120 bytes long", "107 at most", "--socket"];
+    let expected = ["120 bytes long", "107 at most", "--socket"];
     let home = tempfile::tempdir().unwrap();
     let mut agent = command::peerage();
     agent.args(["agent", "--listen", "127.0.0.1:0", "--socket", &long, "--data-dir"]);
-    Ran::run(agent.arg(home.path()), "").exits(2).says(&told);
+    ProcessOutput::run(agent.arg(home.path()), "").assert_exit(2).assert_stderr(&expected);
     let mut command = command::peerage();
-    Ran::run(command.args(["--socket", &long, "status"]), "").exits(5).says(&told);
+    ProcessOutput::run(command.args(["--socket", &long, "status"]), "")
+        .assert_exit(5)
+        .assert_stderr(&expected);
     let mut command = command::peerage();
-    Ran::run(command.env("PEERAGE_SOCKET", &long).arg("status"), "").exits(5).says(&told);
+    ProcessOutput::run(command.env("PEERAGE_SOCKET", &long).arg("status"), "")
+        .assert_exit(5)
+        .assert_stderr(&expected);
 }
 
 #[test]
-fn the_key_and_the_data_are_for_the_agent_alone() {
+fn key_and_data_are_private_to_agent() {
     let agent = Agent::start("pve-1");
     agent.create("north");
     agent.set("a/b", json!({"secret": "x"}));
@@ -126,34 +133,34 @@ fn the_key_and_the_data_are_for_the_agent_alone() {
 }
 
 #[test]
-fn events_tell_what_happens_as_it_happens() {
+fn events_are_streamed_live() {
     let mut fleet = Fleet::start(3);
     fleet[0].create("north");
     let mut events = fleet[0].events("events?follow=true");
     let token = fleet[0].invite(json!({"uses": "any"}));
     fleet.join_all(&token);
-    fleet.all_see_all();
-    tells(&mut events, "pve-2");
+    fleet.wait_all_alive();
+    next_event_containing(&mut events, "pve-2");
     fleet.kill(&[2]);
     let dead = fleet.take(2);
-    fleet.all_see("pve-3", &["down"], LATER);
-    let down = tells(&mut events, &format!("{} down: ", dead.name()));
+    fleet.wait_for_state("pve-3", &["down"], LATER);
+    let down = next_event_containing(&mut events, &format!("{} down: ", dead.name()));
     assert_eq!((&down["kind"], &down["node"]), (&json!("down"), &json!(dead.name())));
 }
 
 #[test]
-fn events_end_where_they_are_not_followed() {
-    let fleet = Fleet::found(2);
-    let printed = fleet[0].cli(&["events"]).exits(0).stdout;
+fn events_without_follow_terminates() {
+    let fleet = Fleet::create(2);
+    let printed = fleet[0].cli(&["events"]).assert_exit(0).stdout;
     assert!(printed.contains("pve-2"), "{printed}");
 }
 
 #[test]
-fn the_first_start_tells_where_its_settings_come_from() {
+fn config_show_lists_keys_and_rejects_unknown() {
     let agent = Agent::start("pve-1");
     let example = binary::workspace().join("deploy/peerage.toml");
     let example = example.to_str().unwrap();
-    let shown = agent.cli(&["config", "show", "--config", example]).exits(0).stdout;
+    let shown = agent.cli(&["config", "show", "--config", example]).assert_exit(0).stdout;
     for key in ["data_dir", "socket", "listen"] {
         assert!(shown.contains(key), "{key:?} is not in {shown}");
     }
@@ -161,12 +168,12 @@ fn the_first_start_tells_where_its_settings_come_from() {
     fs::write(&file, "lisen = \"[::]:4747\"\n").unwrap();
     let wrong = agent.cli(&["config", "show", "--config", file.to_str().unwrap()]);
     assert_ne!(wrong.code, 0);
-    wrong.says(&["lisen"]);
+    wrong.assert_stderr(&["lisen"]);
 }
 
 /// Returns the next event that contains `word`.
 #[track_caller]
-fn tells(events: &mut Events, word: &str) -> Value {
+fn next_event_containing(events: &mut Events, word: &str) -> Value {
     let mut others = Vec::new();
     while let Some(event) = events.next(SOON) {
         if event.data.to_string().contains(word) {
@@ -188,8 +195,8 @@ mod system {
     use std::env;
     use std::process::Command;
 
-    use peerage_tests::command::clean;
-    use peerage_tests::{require_programs, skipped};
+    use peerage_tests::command::clean_env;
+    use peerage_tests::{report_skip, require_programs};
 
     use super::*;
 
@@ -197,18 +204,21 @@ mod system {
     const NOBODY: &str = "65534";
 
     #[test]
-    fn who_is_neither_root_nor_in_the_group_looks_but_does_not_touch() {
+    fn unprivileged_user_is_read_only() {
         let mut agent = Agent::named("pve-1");
-        let Some(as_nobody) = nobody(&agent) else {
-            return skipped("only root can run a command as another user (setpriv)");
+        let Some(as_nobody) = cli_as_nobody(&agent) else {
+            return report_skip("only root can run a command as another user (setpriv)");
         };
         agent.restart();
         agent.create("north");
         let token = agent.invite(json!({"uses": "any"}));
         agent.set("a/b", json!({"x": 1}));
 
-        as_nobody(&agent, &["status", "--json"]).exits(0);
-        assert_eq!(as_nobody(&agent, &["settings", "get", "a/b", "x"]).exits(0).stdout, "1\n");
+        as_nobody(&agent, &["status", "--json"]).assert_exit(0);
+        assert_eq!(
+            as_nobody(&agent, &["settings", "get", "a/b", "x"]).assert_exit(0).stdout,
+            "1\n"
+        );
         for args in [
             &["settings", "set", "a/b", "x=2"][..],
             &["settings", "unset", "a/b"],
@@ -219,7 +229,7 @@ mod system {
             &["join", &token, "--yes"],
             &["meet", &token],
         ] {
-            as_nobody(&agent, args).exits(4);
+            as_nobody(&agent, args).assert_exit(4);
         }
 
         assert_eq!(agent.fields("a/b"), json!({"x": 1}));
@@ -229,21 +239,21 @@ mod system {
 
     /// The error must not advise starting the agent, which is already running.
     #[test]
-    fn who_may_not_reach_the_socket_is_told_so_and_how_it_may() {
+    fn socket_permission_error_explains_fix() {
         let mut agent = Agent::named("pve-1");
-        let Some(as_nobody) = nobody(&agent) else {
-            return skipped("only root can run a command as another user (setpriv)");
+        let Some(as_nobody) = cli_as_nobody(&agent) else {
+            return report_skip("only root can run a command as another user (setpriv)");
         };
         agent.restart();
         let socket = agent.socket();
         let mode = |path: &std::path::Path, mode| {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         };
-        as_nobody(&agent, &["status"]).exits(0);
+        as_nobody(&agent, &["status"]).assert_exit(0);
 
         mode(&socket, 0o600);
-        let refused = as_nobody(&agent, &["status"]).exits(5);
-        refused.says(&["may not connect to the agent", "root (sudo)"]);
+        let refused = as_nobody(&agent, &["status"]).assert_exit(5);
+        refused.assert_stderr(&["may not connect to the agent", "root (sudo)"]);
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
         mode(&socket, 0o666);
 
@@ -252,17 +262,17 @@ mod system {
         let other = Agent::start("pve-2");
         let folder = other.socket().parent().unwrap().to_owned();
         mode(&folder, 0o700);
-        let refused = as_nobody(&other, &["status"]).exits(5);
-        refused.says(&["may not enter", folder.to_str().unwrap(), "root (sudo)"]);
+        let refused = as_nobody(&other, &["status"]).assert_exit(5);
+        refused.assert_stderr(&["may not enter", folder.to_str().unwrap(), "root (sudo)"]);
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
     }
 
     /// A permission error must not be reported as a missing data directory.
     #[test]
-    fn who_may_not_look_into_a_data_folder_is_not_told_that_it_is_empty() {
+    fn unreadable_data_dir_is_not_reported_as_empty() {
         let mut agent = Agent::named("pve-1");
-        let Some(as_nobody) = nobody(&agent) else {
-            return skipped("only root can run a command as another user (setpriv)");
+        let Some(as_nobody) = cli_as_nobody(&agent) else {
+            return report_skip("only root can run a command as another user (setpriv)");
         };
         agent.restart();
         agent.stop();
@@ -270,15 +280,17 @@ mod system {
         let reset = |folder: &str| {
             as_nobody(&agent, &["reset", "--identity", "--yes", "--data-dir", folder])
         };
-        reset(&data).exits(4).says(&["may not read", &data, "root"]);
-        reset(&format!("{data}-2")).exits(3).says(&["there is no directory", "peerage config show"]);
+        reset(&data).assert_exit(4).assert_stderr(&["may not read", &data, "root"]);
+        reset(&format!("{data}-2"))
+            .assert_exit(3)
+            .assert_stderr(&["there is no directory", "peerage config show"]);
         let empty = agent.file("empty");
         fs::create_dir(&empty).unwrap();
-        reset(empty.to_str().unwrap()).exits(3).says(&["no agent's data"]);
+        reset(empty.to_str().unwrap()).assert_exit(3).assert_stderr(&["no agent's data"]);
     }
 
     /// Returns a function that runs the CLI as `nobody`, or `None` if that is not possible.
-    fn nobody(agent: &Agent) -> Option<impl Fn(&Agent, &[&str]) -> Ran + use<>> {
+    fn cli_as_nobody(agent: &Agent) -> Option<impl Fn(&Agent, &[&str]) -> ProcessOutput + use<>> {
         require_programs(&["setpriv"]);
         // The user `nobody` needs access to the socket and the binary, whose directories may be
         // private.
@@ -290,13 +302,13 @@ mod system {
             let mut command = Command::new("setpriv");
             command.args(["--reuid", NOBODY, "--regid", NOBODY, "--clear-groups"]).arg(program);
             command.env("HOME", env::temp_dir());
-            clean(&mut command);
+            clean_env(&mut command);
             command
         };
         let works = setpriv("true".as_ref()).output().is_ok_and(|output| output.status.success());
         works.then_some(move |agent: &Agent, args: &[&str]| {
             let mut command = setpriv(&binary);
-            Ran::run(command.arg("--socket").arg(agent.socket()).args(args), "")
+            ProcessOutput::run(command.arg("--socket").arg(agent.socket()).args(args), "")
         })
     }
 }

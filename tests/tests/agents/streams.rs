@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use peerage_tests::agent::{die_with_parent, exit_of};
-use peerage_tests::patience::{LATER, POLL, SOON};
+use peerage_tests::agent::{die_with_parent, wait_with_timeout};
+use peerage_tests::wait::{LATER, POLL, SOON};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ const BEGIN: &str = "the-begin";
 
 /// A slow consumer must not miss changes silently.
 #[test]
-fn a_slow_reader_of_changes_is_told_how_many_it_missed_and_ends_with_1() {
+fn slow_reader_gets_gap_count_and_exits_1() {
     for (options, goes_on) in [(&[][..], false), (&["--on-gap", "continue"], true)] {
         let agent = Agent::start("pve-1");
         agent.create("north");
@@ -33,24 +33,28 @@ fn a_slow_reader_of_changes_is_told_how_many_it_missed_and_ends_with_1() {
         }
         agent.set("last", json!({"x": 0}));
 
-        let (mut told, mut missed) = (0, 0);
+        let (mut received, mut missed) = (0, 0);
         while let Some(item) = watch.next() {
             let Some(gap) = item.get("gap") else {
-                told += 1;
+                received += 1;
                 if item["path"] == "last" {
                     break;
                 }
-                assert_eq!(item["set"]["n"], told + missed, "each change is delivered or counted");
+                assert_eq!(
+                    item["set"]["n"],
+                    received + missed,
+                    "each change is delivered or counted"
+                );
                 continue;
             };
             missed += gap["missed"].as_u64().unwrap();
             assert!(gap["message"].as_str().unwrap().contains("missed"), "{gap}");
-            let [from, to] = ["from", "to"].map(|end| place(&gap[end]));
+            let [from, to] = ["from", "to"].map(|end| sequence_number(&gap[end]));
             assert_eq!(to - from, missed, "one gap, and where it goes on: {gap}");
         }
         assert!(missed > 0, "nothing was missed: the test is too small");
         if goes_on {
-            assert_eq!(told + missed, CHANGES + 1);
+            assert_eq!(received + missed, CHANGES + 1);
         } else {
             assert_eq!(watch.exit(), Some(1), "it ends at the gap");
         }
@@ -58,7 +62,7 @@ fn a_slow_reader_of_changes_is_told_how_many_it_missed_and_ends_with_1() {
 }
 
 #[test]
-fn a_restart_of_the_agent_is_a_gap_in_what_it_tells() {
+fn agent_restart_is_reported_as_gap() {
     let mut agent = Agent::start("pve-1");
     agent.create("north");
     for args in [&["settings", "watch", "--json"][..], &["events", "--follow", "--json"]] {
@@ -78,8 +82,8 @@ fn a_restart_of_the_agent_is_a_gap_in_what_it_tells() {
 
 /// `status`, `members` and `get` must time out with an error if the agent process is stopped.
 #[test]
-fn an_agent_that_hangs_is_named_after_a_bound_and_goes_on_when_it_is_let() {
-    let fleet = Fleet::found(1);
+fn hung_agent_times_out_and_follower_resumes() {
+    let fleet = Fleet::create(1);
     let agent = &fleet[0];
     agent.set("a/b", json!({"x": 1}));
     let mut watch = Follower::of(agent, &["settings", "watch", "--json"]);
@@ -91,7 +95,10 @@ fn an_agent_that_hangs_is_named_after_a_bound_and_goes_on_when_it_is_let() {
             let process = process.as_str();
             scope.spawn(move || {
                 let began = Instant::now();
-                agent.cli(args).exits(5).says(&[process, "systemctl restart peerage"]);
+                agent
+                    .cli(args)
+                    .assert_exit(5)
+                    .assert_stderr(&[process, "systemctl restart peerage"]);
                 assert!(began.elapsed() < LATER, "{args:?} took {:?}", began.elapsed());
             });
         }
@@ -144,7 +151,7 @@ impl Follower {
 
     /// Waits for the command to exit and returns its exit code.
     fn exit(&mut self) -> Option<i32> {
-        exit_of(&mut self.child, SOON).expect("it ends").code()
+        wait_with_timeout(&mut self.child, SOON).expect("it ends").code()
     }
 }
 
@@ -156,6 +163,6 @@ impl Drop for Follower {
 }
 
 /// Returns the sequence number of a stream position.
-fn place(id: &Value) -> u64 {
+fn sequence_number(id: &Value) -> u64 {
     id.as_str().unwrap().split_once('-').unwrap().1.parse().unwrap()
 }

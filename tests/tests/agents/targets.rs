@@ -4,23 +4,24 @@ use std::net::UdpSocket;
 use std::time::Duration;
 use std::{fs, thread};
 
-use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::servers::{Protocol, Server};
-use peerage_tests::soak::lasting;
+use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::soak::duration;
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
 #[test]
-fn a_death_that_all_nodes_see_reaches_each_matching_target_once() {
-    let mut fleet = Fleet::found(4);
-    let [mail, hook, gotify] = [Protocol::Smtp, Protocol::Http, Protocol::Http].map(Server::start);
-    fleet[0].set("notify/mail", smtp(&mail, "insecure"));
-    fleet[0].set("notify/hook", webhook(&hook, "http"));
+fn node_failure_notifies_each_target_once() {
+    let mut fleet = Fleet::create(4);
+    let [mail, hook, gotify] =
+        [Protocol::Smtp, Protocol::Http, Protocol::Http].map(RecordingServer::start);
+    fleet[0].set("notify/mail", smtp_target(&mail, "insecure"));
+    fleet[0].set("notify/hook", webhook_target(&hook, "http"));
     let secret = json!({"header": {"X-Key": "{{ secrets.key }}"}, "secret": {"key": "hunter2"}});
     fleet[0].set("notify/hook", secret);
     let server = format!("http://127.0.0.1:{}/", gotify.port);
     fleet[0].set("notify/phone", json!({"type": "gotify", "server": server, "token": "t0k"}));
-    route(&fleet, json!({"target": ["mail", "hook", "phone"], "match-severity": ["error"]}));
+    set_matcher(&fleet, json!({"target": ["mail", "hook", "phone"], "match-severity": ["error"]}));
     for agent in fleet.iter() {
         let reveal = || agent.cli(&["settings", "get", "notify/phone", "token", "--reveal"]).code;
         until("it has the key of the secrets", LATER, reveal, |code| *code == 0);
@@ -29,28 +30,30 @@ fn a_death_that_all_nodes_see_reaches_each_matching_target_once() {
     fleet[1].set("app/x", json!({"n": 1}));
     fleet.take(3).kill();
 
-    mail.gets(&["RCPT TO:<ops@example.org>", "] error: down pve-4", "seen by pve-"]);
-    hook.gets(&["POST /in?a=1 ", "x-key: hunter2", r#""kind":"down""#, r#""node":"pve-4""#]);
-    gotify.gets(&["POST /message ", "x-gotify-key: t0k", r#""priority":9"#]);
-    fleet.all_see("pve-4", &["down"], LATER);
+    mail.wait_for(&["RCPT TO:<ops@example.org>", "] error: down pve-4", "seen by pve-"]);
+    hook.wait_for(&["POST /in?a=1 ", "x-key: hunter2", r#""kind":"down""#, r#""node":"pve-4""#]);
+    gotify.wait_for(&["POST /message ", "x-gotify-key: t0k", r#""priority":9"#]);
+    fleet.wait_for_state("pve-4", &["down"], LATER);
     for (path, server) in [("notify/mail", mail), ("notify/hook", hook), ("notify/phone", gotify)] {
-        is_well(&fleet, path);
+        wait_until_applied(&fleet, path);
         assert_eq!((server.count("pve-4 down:"), server.count("app/x")), (1, 0), "{path}");
     }
 }
 
 /// With `PEERAGE_TESTS_SOAK=600`, the server is down for ten minutes.
 #[test]
-fn a_mail_server_that_was_away_gets_all_though_every_agent_was_killed_meanwhile() {
-    let (mut fleet, mail) = (Fleet::found(3), Server::start(Protocol::Smtp));
-    fleet[0].set("notify/mail", smtp(&mail, "insecure"));
-    route(&fleet, json!({"target": ["mail"], "match-field": ["regex:path=^app/"]}));
-    mail.set_away(true);
+fn queued_mail_survives_outage_and_agent_kills() {
+    let (mut fleet, mail) = (Fleet::create(3), RecordingServer::start(Protocol::Smtp));
+    fleet[0].set("notify/mail", smtp_target(&mail, "insecure"));
+    set_matcher(&fleet, json!({"target": ["mail"], "match-field": ["regex:path=^app/"]}));
+    mail.set_down(true);
     for n in 0..40 {
         fleet[n % 3].set(&format!("app/n{n}"), json!({"n": n}));
     }
-    let told = || fleet[0].cli(&["settings", "status", "notify/mail"]).stdout;
-    until("the status shows the cause", LATER, told, |told| told.contains("did not take the mail"));
+    let status = || fleet[0].cli(&["settings", "status", "notify/mail"]).stdout;
+    until("the status shows the cause", LATER, status, |status| {
+        status.contains("did not take the mail")
+    });
     let members = || json!(fleet[0].members()).to_string();
     until("all show it", LATER, members, |members| members.contains("notify/mail failed"));
     let kept = || {
@@ -61,75 +64,82 @@ fn a_mail_server_that_was_away_gets_all_though_every_agent_was_killed_meanwhile(
 
     fleet.kill(&[0, 1, 2]);
     fleet.iter_mut().for_each(Agent::restart);
-    thread::sleep(lasting(Duration::ZERO, Duration::from_secs(600)));
-    mail.set_away(false);
+    thread::sleep(duration(Duration::ZERO, Duration::from_secs(600)));
+    mail.set_down(false);
 
-    (0..40).for_each(|n| drop(mail.gets(&[&format!("app/n{n}: n by")])));
-    is_well(&fleet, "notify/mail");
-    println!("{} notifications of 40 events, in {} mails", mail.count(": n by"), mail.got().len());
+    (0..40).for_each(|n| drop(mail.wait_for(&[&format!("app/n{n}: n by")])));
+    wait_until_applied(&fleet, "notify/mail");
+    println!(
+        "{} notifications of 40 events, in {} mails",
+        mail.count(": n by"),
+        mail.received().len()
+    );
 }
 
 #[test]
-fn a_node_that_may_not_send_has_its_own_events_sent_and_repeats_none_that_it_missed() {
-    let (mut fleet, hook) = (Fleet::found(2), Server::start(Protocol::Http));
-    fleet[0].set("notify/hook", webhook(&hook, "http"));
+fn non_sender_events_are_forwarded_without_duplicates() {
+    let (mut fleet, hook) = (Fleet::create(2), RecordingServer::start(Protocol::Http));
+    fleet[0].set("notify/hook", webhook_target(&hook, "http"));
     fleet[0].set("notify/hook", json!({"nodes": ["pve-1"]}));
     let fields = ["exact:kind=consumers", "regex:path=^app/"];
-    route(&fleet, json!({"target": ["hook"], "match-field": fields, "mode": "any"}));
+    set_matcher(&fleet, json!({"target": ["hook"], "match-field": fields, "mode": "any"}));
     fleet[0].set("hooks/h1", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
-    hook.gets(&["hooks/h1 failed", r#""severity":"warning""#, r#""witness":"pve-2""#]);
+    hook.wait_for(&["hooks/h1 failed", r#""severity":"warning""#, r#""witness":"pve-2""#]);
     // A second failure must emit an event even while the first one persists.
     fleet[0].set("hooks/h2", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
-    hook.gets(&["programs: hooks/h2 failed"]);
+    hook.wait_for(&["programs: hooks/h2 failed"]);
 
     fleet[1].kill();
     fleet[0].set("app/x", json!({"n": 1}));
-    hook.gets(&["app/x: n by"]);
+    hook.wait_for(&["app/x: n by"]);
     fleet[0].set("notify/hook", json!({"nodes": ["pve-2"]}));
     fleet[1].restart();
-    fleet.converged();
+    fleet.wait_converged();
     fleet[1].set("app/y", json!({"n": 1}));
 
-    hook.gets(&["app/y: n by"]);
-    is_well(&fleet, "notify/hook");
+    hook.wait_for(&["app/y: n by"]);
+    wait_until_applied(&fleet, "notify/hook");
     assert_eq!(hook.count("app/x: n by"), 1);
 }
 
 #[test]
-fn a_server_gets_nothing_over_tls_until_the_host_trusts_it() {
-    let servers = [Protocol::Smtps, Protocol::Smtp, Protocol::Https].map(Server::start);
+fn tls_target_requires_trusted_certificate() {
+    let servers = [Protocol::Smtps, Protocol::Smtp, Protocol::Https].map(RecordingServer::start);
     let agent = Agent::named("pve-1");
     let trusted = agent.file("trusted.pem");
-    let fleet = Fleet::found_of(vec![agent.env("SSL_CERT_FILE", trusted.to_str().unwrap())]);
-    let targets =
-        [smtp(&servers[0], "tls"), smtp(&servers[1], "starttls"), webhook(&servers[2], "https")];
+    let fleet = Fleet::create_from(vec![agent.env("SSL_CERT_FILE", trusted.to_str().unwrap())]);
+    let targets = [
+        smtp_target(&servers[0], "tls"),
+        smtp_target(&servers[1], "starttls"),
+        webhook_target(&servers[2], "https"),
+    ];
     for (n, (server, mut target)) in servers.iter().zip(targets).enumerate() {
         if target["type"] == "smtp" {
             (target["username"], target["password"]) = (json!("u"), json!("p"));
         }
         let path = format!("notify/t{n}");
         fleet[0].set(&path, target);
-        fleet[0].cli(&["settings", "test", &path]).exits(1).says(&["certificate"]);
+        fleet[0].cli(&["settings", "test", &path]).assert_exit(1).assert_stderr(&["certificate"]);
         fs::write(&trusted, &server.certificate).unwrap();
-        fleet[0].cli(&["settings", "test", &path]).exits(0);
+        fleet[0].cli(&["settings", "test", &path]).assert_exit(0);
         assert_eq!(server.count(&format!("sent this test to {path}")), 1);
     }
-    let said = servers[1].gets(&["STARTTLS", "AUTH PLAIN AHUAcA=="]);
-    assert!(said.find("STARTTLS") < said.find("AUTH"), "{said}");
+    let transcript = servers[1].wait_for(&["STARTTLS", "AUTH PLAIN AHUAcA=="]);
+    assert!(transcript.find("STARTTLS") < transcript.find("AUTH"), "{transcript}");
 }
 
 #[test]
-fn a_mail_server_that_never_stops_talking_is_cut_off() {
-    let (fleet, mail) = (Fleet::found(1), Server::start(Protocol::Endless));
-    fleet[0].set("notify/mail", smtp(&mail, "insecure"));
-    fleet[0].cli(&["settings", "test", "notify/mail"]).exits(1).says(&["too long"]);
+fn endless_smtp_reply_is_cut_off() {
+    let (fleet, mail) = (Fleet::create(1), RecordingServer::start(Protocol::Endless));
+    fleet[0].set("notify/mail", smtp_target(&mail, "insecure"));
+    fleet[0].cli(&["settings", "test", "notify/mail"]).assert_exit(1).assert_stderr(&["too long"]);
 }
 
 #[test]
-fn every_node_sends_its_metrics_to_each_kind_of_server_and_says_which_is_away() {
-    let fleet = Fleet::found(2);
+fn metrics_reach_all_server_types_and_report_outage() {
+    let fleet = Fleet::create(2);
     let [graphite, influx, otlp] =
-        [Protocol::Text, Protocol::Https, Protocol::Http].map(Server::start);
+        [Protocol::Text, Protocol::Https, Protocol::Http].map(RecordingServer::start);
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let of_influx = json!({"type": "influxdb", "influxdbproto": "https", "verify-certificate": false, "token": "t0k"});
     for (name, port, mut fields) in [
@@ -144,46 +154,46 @@ fn every_node_sends_its_metrics_to_each_kind_of_server_and_says_which_is_away() 
     }
 
     for node in ["pve-1", "pve-2"] {
-        graphite.gets(&[&format!("\npeerage.{node}.members.alive 2 ")]);
-        influx.gets(&[
+        graphite.wait_for(&[&format!("\npeerage.{node}.members.alive 2 ")]);
+        influx.wait_for(&[
             "bucket=peerage ",
             "Token t0k",
             &format!("node={node},state=alive value=2 "),
         ]);
-        otlp.gets(&["POST /v1/metrics ", "gzip", "isMonotonic", node]);
+        otlp.wait_for(&["POST /v1/metrics ", "gzip", "isMonotonic", node]);
     }
     let mut packet = [0; 2000];
     udp.set_read_timeout(Some(SOON)).unwrap();
     assert!(udp.recv(&mut packet).unwrap() < 1500 && packet.starts_with(b"peerage_build_info,"));
 
-    otlp.set_away(true);
+    otlp.set_down(true);
     let why = || fleet[1].why_not_in_use("metrics/otlp").to_string();
     until("the status shows the cause", SOON, why, |why| why.contains("the server gave no answer"));
-    graphite.gets(&["peerage.pve-2.consumers.failed 1 "]);
-    otlp.set_away(false);
-    is_well(&fleet, "metrics/otlp");
+    graphite.wait_for(&["peerage.pve-2.consumers.failed 1 "]);
+    otlp.set_down(false);
+    wait_until_applied(&fleet, "metrics/otlp");
 }
 
-fn smtp(server: &Server, mode: &str) -> Value {
+fn smtp_target(server: &RecordingServer, mode: &str) -> Value {
     // The server rejects the first recipient, which must not prevent delivery to the second.
     let to = ["gone@example.org", "ops@example.org"];
     json!({"type": "smtp", "server": "localhost", "port": server.port, "mode": mode, "mailto": to})
 }
 
-fn webhook(server: &Server, scheme: &str) -> Value {
+fn webhook_target(server: &RecordingServer, scheme: &str) -> Value {
     json!({"type": "webhook", "method": "post", "url": format!("{scheme}://localhost:{}/in?a=1", server.port)})
 }
 
 /// Sets a matcher and waits until all nodes have applied it.
-fn route(fleet: &Fleet, mut matcher: Value) {
+fn set_matcher(fleet: &Fleet, mut matcher: Value) {
     matcher["type"] = json!("matcher");
     fleet[0].set("notify/rule", matcher);
-    fleet.converged();
-    is_well(fleet, "notify/rule");
+    fleet.wait_converged();
+    wait_until_applied(fleet, "notify/rule");
 }
 
 #[track_caller]
-fn is_well(fleet: &Fleet, path: &str) {
+fn wait_until_applied(fleet: &Fleet, path: &str) {
     for agent in fleet.iter() {
         until("nothing fails or waits", LATER, || agent.why_not_in_use(path), Value::is_null);
     }
@@ -191,15 +201,15 @@ fn is_well(fleet: &Fleet, path: &str) {
 
 #[cfg(feature = "system")]
 mod system {
-    use peerage_tests::hands::Hands;
+    use peerage_tests::helper::HelperProcess;
 
     use super::*;
 
     #[test]
-    fn another_node_takes_over_from_a_sender_that_does_not_get_through() {
-        let fleet = Fleet::found(2);
+    fn another_node_takes_over_from_failing_sender() {
+        let fleet = Fleet::create(2);
         fleet[0].set("notify/mail", json!({"type": "sendmail", "mailto": ["ops@example.org"]}));
-        route(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
+        set_matcher(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
         fleet[0].set("app/x", json!({"n": 1}));
         let fails =
             |agent: &Agent| agent.why_not_in_use("notify/mail").to_string().contains("hands");
@@ -208,13 +218,13 @@ mod system {
 
         let other = &fleet[1 - first.expect("it was just found")];
         let list = format!("[command.sendmail]\nrun = ['tee', '-a', {:?}]\n", other.file("mail"));
-        let _hands = Hands::beside(other, &list);
+        let _helper = HelperProcess::start_for(other, &list);
 
         let mail = || fs::read_to_string(other.file("mail")).unwrap_or_default();
         until("the other one sends", 2 * LATER, mail, |mail| {
             mail.contains("To: ops@example.org\n")
         });
-        is_well(&fleet, "notify/mail");
+        wait_until_applied(&fleet, "notify/mail");
         assert_eq!(mail().matches("app/x: n by").count(), 1);
     }
 }

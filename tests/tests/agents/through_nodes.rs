@@ -5,27 +5,27 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Fleet;
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::wait::{LATER, until};
 
 /// Maximum time for a request to a hung node to fail: two seconds plus a margin for load.
-const TOLD_WITHIN: Duration = Duration::from_secs(6);
+const FAILURE_TIME_MAX: Duration = Duration::from_secs(6);
 
 #[test]
-fn a_frozen_node_delays_only_those_who_ask_it_and_these_for_two_seconds() {
-    let fleet = Fleet::found(3);
+fn frozen_node_delays_only_requests_to_it() {
+    let fleet = Fleet::create(3);
     fleet[1].pause();
     thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
                 let asked = Instant::now();
-                let told = fleet[0].cli(&["--node", "pve-2", "status"]).exits(5);
-                assert!(asked.elapsed() < TOLD_WITHIN, "{:?}", asked.elapsed());
-                told.says(&["pve-2 does not answer"]);
+                let output = fleet[0].cli(&["--node", "pve-2", "status"]).assert_exit(5);
+                assert!(asked.elapsed() < FAILURE_TIME_MAX, "{:?}", asked.elapsed());
+                output.assert_stderr(&["pve-2 does not answer"]);
             });
         }
         for _ in 0..8 {
             let asked = Instant::now();
-            fleet[0].cli(&["--node", "pve-3", "status"]).exits(0);
+            fleet[0].cli(&["--node", "pve-3", "status"]).assert_exit(0);
             assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
         }
     });
@@ -40,13 +40,13 @@ fn a_frozen_node_delays_only_those_who_ask_it_and_these_for_two_seconds() {
 
 /// Root on a compromised host must not be able to make other nodes leave or remove each other.
 #[test]
-fn who_belongs_is_decided_on_a_node_itself_and_not_through_it() {
-    let fleet = Fleet::found(3);
+fn membership_commands_are_not_forwarded() {
+    let fleet = Fleet::create(3);
     for order in [&["leave", "--force"][..], &["remove", "pve-3", "--force"]] {
-        let told = fleet[0].cli(&[&["--node", "pve-2"], order].concat());
-        told.exits(4).says(&["only for who is on this host"]);
+        let output = fleet[0].cli(&[&["--node", "pve-2"], order].concat());
+        output.assert_exit(4).assert_stderr(&["only for who is on this host"]);
     }
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 }
 
 #[cfg(feature = "system")]
@@ -56,12 +56,12 @@ mod system {
     use super::*;
 
     #[test]
-    fn of_rights_that_two_sides_decided_apart_the_reading_that_allows_less_counts() {
-        let Some(mut lab) = Lab::built(Layout::of(4)) else { return };
-        let fleet = Fleet::found_in(&lab);
+    fn conflicting_permissions_merge_to_least_privilege() {
+        let Some(mut lab) = Lab::build_or_skip(Layout::of(4)) else { return };
+        let fleet = Fleet::create_in(&lab);
         let run = |node: usize, words: &str| {
             let words: Vec<&str> = words.split(' ').collect();
-            fleet[node].cli(&words).exits(0)
+            fleet[node].cli(&words).assert_exit(0)
         };
         for words in [
             "group add editors",
@@ -75,7 +75,12 @@ mod system {
         let token = run(0, "token create ci --user bob --scope SettingsEditor@/ --json").json();
         let id = token["about"]["id"].as_str().expect("a token has an id").to_owned();
         for agent in fleet.iter() {
-            until("all know eve", LATER, || may(agent, "eve", "settings.modify"), |may| *may);
+            until(
+                "all know eve",
+                LATER,
+                || is_allowed(agent, "eve", "settings.modify"),
+                |may| *may,
+            );
         }
 
         let sides: [&[usize]; 2] = [&[0, 1], &[2, 3]];
@@ -96,23 +101,24 @@ mod system {
         run(0, "user add zoe --comment first");
         run(2, "user add Zoe --comment second");
         assert!(
-            may(&fleet[3], "ada", "settings.modify") && may(&fleet[3], "bob", "settings.modify")
+            is_allowed(&fleet[3], "ada", "settings.modify")
+                && is_allowed(&fleet[3], "bob", "settings.modify")
         );
         lab.heal();
 
-        fleet.all_see_all();
-        fleet.converged();
+        fleet.wait_all_alive();
+        fleet.wait_converged();
         for agent in fleet.iter() {
             for user in ["ada", "bob", "eve"] {
                 let name = agent.name();
                 until(
                     &format!("{name}: {user} may not"),
                     LATER,
-                    || may(agent, user, "settings.modify"),
+                    || is_allowed(agent, user, "settings.modify"),
                     |may| !*may,
                 );
             }
-            let users = agent.cli(&["user", "list", "--json"]).exits(0).json();
+            let users = agent.cli(&["user", "list", "--json"]).assert_exit(0).json();
             let named = |comment: &str| {
                 let users = users.as_array().expect("a list");
                 let user = users.iter().find(|user| user["comment"] == comment);
@@ -120,14 +126,14 @@ mod system {
             };
             assert_eq!(named("first").as_deref(), Some("zoe"), "{users}");
             assert!(named("second").is_some_and(|name| name.starts_with("Zoe~")), "{users}");
-            let tokens = agent.cli(&["token", "list", "--json"]).exits(0).stdout;
+            let tokens = agent.cli(&["token", "list", "--json"]).assert_exit(0).stdout;
             assert!(!tokens.contains(&id), "bob's token ended with him: {tokens}");
         }
     }
 
     /// Returns whether `agent` reports that `user` has the privilege on `/settings/dns`.
-    fn may(agent: &Agent, user: &str, right: &str) -> bool {
-        let told = agent.cli(&["user", "can", user, right, "/settings/dns", "--json"]);
-        told.code == 0 && told.json()["allowed"] == true
+    fn is_allowed(agent: &Agent, user: &str, right: &str) -> bool {
+        let output = agent.cli(&["user", "can", user, right, "/settings/dns", "--json"]);
+        output.code == 0 && output.json()["allowed"] == true
     }
 }

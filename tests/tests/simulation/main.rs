@@ -4,7 +4,7 @@
 //! - `PEERAGE_SEEDS=100000` runs that many instead of the first 60.
 //! - `PEERAGE_SEED=17` runs only that seed and prints its full event log, even if it passes.
 //!
-//! A test below checks that bugs injected into the I/O shell ([`Flaw`]) are caught. To check the
+//! A test below checks that bugs injected into the I/O shell ([`InjectedBug`]) are caught. To check the
 //! same for the core, introduce a bug in `proto` (make `Register::insert` clear the siblings, or
 //! take `removed` out of the terminal fields) and run this.
 
@@ -19,13 +19,13 @@ use std::panic;
 use std::thread;
 use std::time::Instant;
 
-use peerage_tests::sim::{Flaw, Promise, World};
+use peerage_tests::sim::{InjectedBug, Invariant, Simulation};
 
 /// Number of runs in the default test tier.
 const SEEDS: u64 = 60;
 
 /// Number of runs within which an injected bug must be caught.
-const SEEDS_FOR_A_FLAW: u64 = 600;
+const SEEDS_PER_INJECTED_BUG: u64 = 600;
 
 /// Number of worker threads.
 const THREADS: u64 = 2;
@@ -34,26 +34,26 @@ const THREADS: u64 = 2;
 const LINES_SHOWN: usize = 60;
 
 #[test]
-fn every_promise_is_kept_in_every_world() {
-    if let Some(seed) = number("PEERAGE_SEED") {
-        let outcome = World::run(seed, None);
+fn invariants_hold_in_every_scenario() {
+    if let Some(seed) = env_number("PEERAGE_SEED") {
+        let outcome = Simulation::run(seed, None);
         // Write directly, because the test harness captures `println!` in passing tests.
         let log = outcome.log.tail(usize::MAX);
         writeln!(io::stdout(), "{log}").expect("standard output takes the log");
-        if let Some(broken) = outcome.broken {
+        if let Some(broken) = outcome.violation {
             panic!("seed {seed}: {broken}");
         }
         return;
     }
-    run_worlds(0..number("PEERAGE_SEEDS").unwrap_or(SEEDS));
+    run_seeds(0..env_number("PEERAGE_SEEDS").unwrap_or(SEEDS));
 }
 
 /// Runs the simulation for each seed, and panics at the first invariant violation.
-fn run_worlds(seeds: Range<u64>) {
+fn run_seeds(seeds: Range<u64>) {
     let started = Instant::now();
     let spawn = |part| {
         let seeds = seeds.start + part..seeds.end;
-        thread::spawn(move || first_broken(seeds))
+        thread::spawn(move || run_worker(seeds))
     };
     let threads: Vec<_> = (0..THREADS).map(spawn).collect();
     let seeds = seeds.end - seeds.start;
@@ -69,20 +69,20 @@ fn run_worlds(seeds: Range<u64>) {
 }
 
 #[test]
-fn a_seed_determines_every_event() {
+fn simulation_is_deterministic() {
     for seed in 0..3 {
-        let (first, second) = (World::run(seed, None), World::run(seed, None));
+        let (first, second) = (Simulation::run(seed, None), Simulation::run(seed, None));
         assert!(first.log.len() > 200, "seed {seed} is too quiet to show anything");
         assert_eq!(first.log.digest(), second.log.digest(), "seed {seed}");
     }
-    assert_ne!(World::run(0, None).log.digest(), World::run(1, None).log.digest());
+    assert_ne!(Simulation::run(0, None).log.digest(), Simulation::run(1, None).log.digest());
 }
 
 #[test]
-fn trouble_of_every_kind_comes() {
+fn every_fault_kind_is_injected() {
     let logs: Vec<String> =
-        (0..60).map(|seed| World::run(seed, None).log.tail(usize::MAX)).collect();
-    for trouble in [
+        (0..60).map(|seed| Simulation::run(seed, None).log.tail(usize::MAX)).collect();
+    for fault in [
         "parted from the others",
         "not heard by the others",
         "is killed",
@@ -97,47 +97,53 @@ fn trouble_of_every_kind_comes() {
         "returns",
         "is full: the settings are full",
     ] {
-        assert!(logs.iter().any(|log| log.contains(trouble)), "in no world anything {trouble}");
+        assert!(logs.iter().any(|log| log.contains(fault)), "in no world anything {fault}");
     }
 }
 
 /// Verifies the invariant checkers by injecting bugs that they must detect.
 #[test]
-fn every_flaw_of_a_shell_is_caught_by_the_promise_that_it_breaks() {
+fn every_injected_bug_violates_its_invariant() {
     let of_forgetting =
-        vec![Promise::AlwaysWritable, Promise::AcknowledgedMeansKept, Promise::Equality];
+        vec![Invariant::AlwaysWritable, Invariant::AcknowledgedMeansKept, Invariant::Equality];
     let caught = [
-        (Flaw::SpeaksBeforeCommit, vec![Promise::CommitBeforeSpeech]),
-        (Flaw::AcknowledgesBeforeCommit, vec![Promise::AcknowledgedMeansKept]),
-        (Flaw::ShowsBeforeCommit, vec![Promise::CommitBeforeSpeech]),
-        (Flaw::DiskLies, vec![Promise::AcknowledgedMeansKept, Promise::CommitBeforeSpeech]),
-        (Flaw::ReusesIncarnation, vec![Promise::OneNumberOneChange]),
+        (InjectedBug::PushesBeforeCommit, vec![Invariant::CommitBeforeSend]),
+        (InjectedBug::AcknowledgesBeforeCommit, vec![Invariant::AcknowledgedMeansKept]),
+        (InjectedBug::ShowsBeforeCommit, vec![Invariant::CommitBeforeSend]),
+        (
+            InjectedBug::DiskLies,
+            vec![Invariant::AcknowledgedMeansKept, Invariant::CommitBeforeSend],
+        ),
+        (InjectedBug::ReusesIncarnation, vec![Invariant::DotsAreUnique]),
         // The lost change may be a setting or a removal.
-        (Flaw::AbsorbsCutSessions, vec![Promise::AlwaysWritable, Promise::RemovedStaysRemoved]),
-        (Flaw::AdmitsTheRemoved, vec![Promise::RemovedStaysRemoved]),
-        (Flaw::ForgetsWithoutAll, of_forgetting.clone()),
-        (Flaw::IgnoresFloors, of_forgetting.clone()),
-        (Flaw::ReturnsByMerging, of_forgetting),
+        (
+            InjectedBug::AcceptsTruncatedSessions,
+            vec![Invariant::AlwaysWritable, Invariant::RemovedStaysRemoved],
+        ),
+        (InjectedBug::AdmitsRemovedNodes, vec![Invariant::RemovedStaysRemoved]),
+        (InjectedBug::CollectsWithoutAllAcks, of_forgetting.clone()),
+        (InjectedBug::IgnoresWatermarks, of_forgetting.clone()),
+        (InjectedBug::ResyncsByMerging, of_forgetting),
     ];
-    for (flaw, promises) in caught {
-        let broken = (0..SEEDS_FOR_A_FLAW)
-            .find_map(|seed| Some((seed, World::run(seed, Some(flaw)).broken?)));
-        let (seed, broken) = broken.unwrap_or_else(|| panic!("{flaw:?} is not caught"));
-        println!("{flaw:?}: seed {seed}: {broken}");
-        assert!(promises.contains(&broken.promise), "{flaw:?}, seed {seed}: {broken}");
+    for (bug, invariants) in caught {
+        let broken = (0..SEEDS_PER_INJECTED_BUG)
+            .find_map(|seed| Some((seed, Simulation::run(seed, Some(bug)).violation?)));
+        let (seed, broken) = broken.unwrap_or_else(|| panic!("{bug:?} is not caught"));
+        println!("{bug:?}: seed {seed}: {broken}");
+        assert!(invariants.contains(&broken.invariant), "{bug:?}, seed {seed}: {broken}");
     }
 }
 
 /// Runs one thread's share of the seeds and returns the number of acknowledged writes. Panics at
 /// the first invariant violation.
-fn first_broken(seeds: Range<u64>) -> usize {
+fn run_worker(seeds: Range<u64>) -> usize {
     let mut acknowledged = 0;
     for seed in seeds.step_by(THREADS as usize) {
-        let outcome = World::run(seed, None);
-        if let Some(broken) = &outcome.broken {
+        let outcome = Simulation::run(seed, None);
+        if let Some(broken) = &outcome.violation {
             panic!(
                 "seed {seed}: {broken}\n{}\nreplay: PEERAGE_SEED={seed} cargo test --test \
-                 simulation every_world",
+                 simulation every_scenario",
                 outcome.log.tail(LINES_SHOWN)
             );
         }
@@ -146,7 +152,7 @@ fn first_broken(seeds: Range<u64>) -> usize {
     acknowledged
 }
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     let text = env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number, not {text:?}")))
 }

@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
-use peerage_tests::sim::crowd::Crowd;
-use peerage_tests::sim::spread::{Loss, spread};
+use peerage_tests::sim::spread::{Loss, simulate_write};
+use peerage_tests::sim::swim_sim::SwimSim;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Returns the datagrams per second that each node sends in an idle cluster of `nodes` nodes.
 fn idle_datagrams_per_second(nodes: usize) -> f64 {
-    let mut crowd = Crowd::new(nodes, 0.0, 7);
-    crowd.until_all_see(nodes - 1, MINUTE).expect("all see all");
+    let mut sim = SwimSim::new(nodes, 0.0, 7);
+    sim.until_all_see(nodes - 1, MINUTE).expect("all see all");
     // Let the startup gossip die down.
-    crowd.pass(Duration::from_secs(20));
-    let before = crowd.sent().datagrams;
-    crowd.pass(MINUTE);
-    (crowd.sent().datagrams - before) as f64 / nodes as f64 / MINUTE.as_secs_f64()
+    sim.advance(Duration::from_secs(20));
+    let before = sim.sent().datagrams;
+    sim.advance(MINUTE);
+    (sim.sent().datagrams - before) as f64 / nodes as f64 / MINUTE.as_secs_f64()
 }
 
 #[test]
-fn an_idle_nodes_datagrams_do_not_grow_with_the_number_of_nodes() {
+fn idle_traffic_is_independent_of_cluster_size() {
     let few = idle_datagrams_per_second(10);
     let many = idle_datagrams_per_second(150);
     // One heartbeat every 0.7 s, and one probe of another member every 6 s.
@@ -28,69 +28,69 @@ fn an_idle_nodes_datagrams_do_not_grow_with_the_number_of_nodes() {
 }
 
 #[test]
-fn all_of_150_see_all_after_a_cold_start_with_loss_and_call_nobody_down() {
-    let mut crowd = Crowd::new(150, 0.02, 3);
-    let took = crowd.until_all_see(149, MINUTE).expect("all see all");
+fn lossy_cold_start_of_150_converges() {
+    let mut sim = SwimSim::new(150, 0.02, 3);
+    let took = sim.until_all_see(149, MINUTE).expect("all see all");
     assert!(took < Duration::from_secs(5), "{took:?}");
-    crowd.pass(Duration::from_secs(20));
-    assert_eq!(crowd.false_downs(), 0);
+    sim.advance(Duration::from_secs(20));
+    assert_eq!(sim.false_downs(), 0);
 }
 
 #[test]
-fn a_death_among_150_is_known_to_all_within_seconds() {
-    let mut crowd = Crowd::new(150, 0.01, 5);
-    crowd.until_all_see(149, MINUTE).expect("all see all");
-    crowd.pass(Duration::from_secs(20));
-    crowd.kill(17);
-    let took = crowd.until_all_see(148, MINUTE).expect("all know");
+fn failure_among_150_is_detected_within_seconds() {
+    let mut sim = SwimSim::new(150, 0.01, 5);
+    sim.until_all_see(149, MINUTE).expect("all see all");
+    sim.advance(Duration::from_secs(20));
+    sim.kill(17);
+    let took = sim.until_all_see(148, MINUTE).expect("all know");
     assert!(took < Duration::from_secs(2), "{took:?}");
-    assert_eq!(crowd.false_downs(), 0);
+    assert_eq!(sim.false_downs(), 0);
 }
 
 /// If every node dialled the dead agent, all of them would connect to it on its return.
 #[test]
-fn a_killed_agent_among_300_is_known_to_all_and_tried_by_few() {
-    let mut crowd = Crowd::new(300, 0.01, 5);
-    crowd.until_all_see(299, MINUTE).expect("all see all");
+fn killed_agent_among_300_is_dialled_by_few() {
+    let mut sim = SwimSim::new(300, 0.01, 5);
+    sim.until_all_see(299, MINUTE).expect("all see all");
     for dead in 1..=5 {
-        crowd.pass(Duration::from_secs(10));
-        crowd.kill_agent(dead);
-        crowd.until_all_see(299 - dead, Duration::from_secs(1)).expect("all know");
+        sim.advance(Duration::from_secs(10));
+        sim.kill_agent(dead);
+        sim.until_all_see(299 - dead, Duration::from_secs(1)).expect("all know");
         // The 16 nodes that have it in their active view, and six indirect probers for each.
-        assert!(crowd.refused() <= 16 * 7, "{}", crowd.refused());
+        assert!(sim.refused_count() <= 16 * 7, "{}", sim.refused_count());
     }
-    assert_eq!(crowd.false_downs(), 0);
+    assert_eq!(sim.false_downs(), 0);
 }
 
 #[test]
-fn a_quarter_of_all_datagrams_lost_condemns_none_of_100() {
-    let mut crowd = Crowd::new(100, 0.25, 9);
-    crowd.until_all_see(99, MINUTE).expect("all see all");
-    crowd.pass(2 * MINUTE);
-    assert_eq!(crowd.false_downs(), 0);
+fn heavy_loss_causes_no_false_positive_among_100() {
+    let mut sim = SwimSim::new(100, 0.25, 9);
+    sim.until_all_see(99, MINUTE).expect("all see all");
+    sim.advance(2 * MINUTE);
+    assert_eq!(sim.false_downs(), 0);
 }
 
 /// Requesting random parts of the member table would make a restarted node miss the last few
 /// members.
 #[test]
-fn a_restarted_node_meets_all_of_300_in_time_where_a_quarter_of_all_datagrams_is_lost() {
-    let mut crowd = Crowd::new(300, 0.25, 1);
-    crowd.until_all_see(299, MINUTE).expect("all see all");
+fn restarted_node_learns_300_members_despite_loss() {
+    let mut sim = SwimSim::new(300, 0.25, 1);
+    sim.until_all_see(299, MINUTE).expect("all see all");
     for node in 1..=12 {
-        crowd.pass(Duration::from_secs(2));
-        crowd.kill_agent(node);
-        crowd.until_all_see(298, MINUTE).expect("all know");
-        crowd.restart(node);
+        sim.advance(Duration::from_secs(2));
+        sim.kill_agent(node);
+        sim.until_all_see(298, MINUTE).expect("all know");
+        sim.restart(node);
         // After this time the node may declare members down that it has not heard of.
-        crowd.until_all_see(299, Duration::from_secs(10)).expect("it is back");
+        sim.until_all_see(299, Duration::from_secs(10)).expect("it is back");
     }
-    assert_eq!(crowd.false_downs(), 0);
+    assert_eq!(sim.false_downs(), 0);
 }
 
 #[test]
-fn a_push_reaches_nearly_all_of_300_with_loss_and_comparing_reaches_the_rest() {
+fn anti_entropy_reaches_nodes_missed_by_push() {
     for seed in 0..5 {
-        let spread = spread(300, Loss::Frames(0.05), seed);
+        let spread = simulate_write(300, Loss::Frames(0.05), seed);
         assert!(spread.pushed_to >= 295, "{spread:?}");
         assert!(spread.frames <= 300 * 5, "{spread:?}");
         assert!(spread.all_within < Duration::from_secs(20), "{spread:?}");
@@ -98,9 +98,9 @@ fn a_push_reaches_nearly_all_of_300_with_loss_and_comparing_reaches_the_rest() {
 }
 
 #[test]
-fn a_push_reaches_all_of_300_within_a_second_where_a_tenth_of_the_packets_is_lost() {
+fn push_reaches_300_within_a_second_despite_loss() {
     for seed in 0..5 {
-        let spread = spread(300, Loss::Packets(0.1), seed);
+        let spread = simulate_write(300, Loss::Packets(0.1), seed);
         assert!(
             spread.pushed_to == 300 && spread.all_within < Duration::from_secs(1),
             "{spread:?}"
@@ -116,32 +116,32 @@ mod system {
     use super::*;
 
     #[test]
-    fn three_tenths_of_300_die_at_once_and_the_rest_know_it_and_each_other() {
+    fn simultaneous_failure_of_90_of_300_is_detected() {
         for seed in 0..3 {
-            let mut crowd = Crowd::new(300, 0.01, seed);
-            crowd.until_all_see(299, MINUTE).expect("all see all");
-            crowd.pass(Duration::from_secs(20));
+            let mut sim = SwimSim::new(300, 0.01, seed);
+            sim.until_all_see(299, MINUTE).expect("all see all");
+            sim.advance(Duration::from_secs(20));
             let dead = rand::seq::index::sample(&mut StdRng::seed_from_u64(seed), 300, 90);
-            dead.into_iter().for_each(|node| crowd.kill(node));
-            crowd.until_all_see(209, Duration::from_secs(10)).expect("all know");
-            crowd.pass(Duration::from_secs(20));
-            assert!(crowd.false_downs() == 0 && crowd.kept_max() <= 16, "seed {seed}");
+            dead.into_iter().for_each(|node| sim.kill(node));
+            sim.until_all_see(209, Duration::from_secs(10)).expect("all know");
+            sim.advance(Duration::from_secs(20));
+            assert!(sim.false_downs() == 0 && sim.active_view_max() <= 16, "seed {seed}");
         }
     }
 
     #[test]
-    fn a_partition_of_200_heals_wherever_it_runs() {
+    fn partitions_of_200_nodes_heal() {
         let cuts: [fn(usize) -> bool; 4] =
             [|node| node < 100, |node| node % 2 == 0, |node| node % 10 == 0, |node| node == 7];
         for (seed, is_apart) in cuts.into_iter().enumerate() {
-            let mut crowd = Crowd::new(200, 0.01, seed as u64);
-            crowd.until_all_see(199, MINUTE).expect("all see all");
-            crowd.pass(Duration::from_secs(20));
-            crowd.partition(is_apart);
-            crowd.pass(2 * MINUTE);
-            assert_eq!(crowd.false_downs(), 0, "cut {seed}");
-            crowd.partition(|_| false);
-            crowd.until_all_see(199, Duration::from_secs(15)).expect("it heals");
+            let mut sim = SwimSim::new(200, 0.01, seed as u64);
+            sim.until_all_see(199, MINUTE).expect("all see all");
+            sim.advance(Duration::from_secs(20));
+            sim.partition(is_apart);
+            sim.advance(2 * MINUTE);
+            assert_eq!(sim.false_downs(), 0, "cut {seed}");
+            sim.partition(|_| false);
+            sim.until_all_see(199, Duration::from_secs(15)).expect("it heals");
         }
     }
 }

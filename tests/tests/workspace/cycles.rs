@@ -12,14 +12,14 @@ use std::path::Path;
 
 use peerage_tests::binary;
 
-use super::imports::{Name, absolute, declares, imports, paths, production_code};
+use super::imports::{Name, declares_module, imports, paths, production_code, resolve_path};
 use super::manifests::crates;
 
 /// Source texts, each with its module path relative to the file or subdirectory that contains it.
 type Sources = Vec<(Name, String)>;
 
 #[test]
-fn files_of_a_folder_import_each_other_without_cycles() {
+fn sibling_modules_have_no_import_cycles() {
     let mut folders = Vec::new();
     for member in crates().iter().filter(|member| member.folder != "tests") {
         let src = format!("{}/src", member.folder);
@@ -58,7 +58,7 @@ fn cycle_is_found_in_every_import_syntax() {
 }
 
 #[test]
-fn imports_of_a_nested_file_count_for_its_subfolder() {
+fn nested_imports_count_for_their_subdirectory() {
     let sub = ("sub".to_owned(), vec![(vec!["x".to_owned()], "use super::super::a;".to_owned())]);
     let a = ("a".to_owned(), vec![(vec![], "use super::sub::x::X;".to_owned())]);
     let folder = Folder::new("src/top", &["top"], "mod a;\nmod sub;", [sub, a].into());
@@ -85,10 +85,10 @@ impl Folder {
     ) -> Self {
         let module: Name = module.iter().map(ToString::to_string).collect();
         let parent = production_code(parent);
-        files.retain(|file, _| parent.lines().any(|line| declares(line, file)));
+        files.retain(|file, _| parent.lines().any(|line| declares_module(line, file)));
         let mut reexports = BTreeMap::new();
         for (path, alias) in imports(&parent) {
-            let path = absolute(&path, &module).unwrap_or(path);
+            let path = resolve_path(&path, &module).unwrap_or(path);
             let below = path.strip_prefix(&module[..]).unwrap_or(&path);
             if let [file, .., last] = below
                 && files.contains_key(file)
@@ -105,7 +105,7 @@ impl Folder {
         for (below, text) in &self.files[file] {
             let module = [&self.module[..], &[file.to_owned()], below].concat();
             for path in paths(&production_code(text)) {
-                let Some(path) = absolute(&path, &module) else { continue };
+                let Some(path) = resolve_path(&path, &module) else { continue };
                 let Some([first, ..]) = path.strip_prefix(&self.module[..]) else { continue };
                 let owner = self.files.get_key_value(first).map(|(file, _)| file);
                 imported.extend(owner.or(self.reexports.get(first)).map(String::as_str));

@@ -13,7 +13,7 @@ pub(super) type Leaf = (Name, Option<String>);
 type Text<'t> = Peekable<Chars<'t>>;
 
 /// Returns whether `line` is the `mod` declaration of `file`.
-pub(super) fn declares(line: &str, file: &str) -> bool {
+pub(super) fn declares_module(line: &str, file: &str) -> bool {
     let line = line.trim_start();
     let line = match line.strip_prefix("pub") {
         Some(line) => line.trim_start_matches(|c| c != ' ').trim_start(),
@@ -24,7 +24,7 @@ pub(super) fn declares(line: &str, file: &str) -> bool {
 
 /// Resolves `path`, as written in `module`, relative to the crate root. Returns `None` for paths
 /// into other crates.
-pub(super) fn absolute(path: &[String], module: &[String]) -> Option<Name> {
+pub(super) fn resolve_path(path: &[String], module: &[String]) -> Option<Name> {
     let mut path = path.iter();
     let mut absolute = match path.next()?.as_str() {
         "crate" => Vec::new(),
@@ -49,7 +49,7 @@ pub(super) fn paths(text: &str) -> Vec<Name> {
         for (at, _) in text.match_indices(head) {
             let before = text[..at].chars().next_back();
             if !before.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':') {
-                leaves_of(&mut text[at..].chars().peekable(), &[], &mut leaves);
+                parse_use_tree(&mut text[at..].chars().peekable(), &[], &mut leaves);
             }
         }
     }
@@ -60,13 +60,13 @@ pub(super) fn paths(text: &str) -> Vec<Name> {
 pub(super) fn imports(text: &str) -> Vec<Leaf> {
     let mut leaves = Vec::new();
     for (at, head) in text.match_indices("use ") {
-        leaves_of(&mut text[at + head.len()..].chars().peekable(), &[], &mut leaves);
+        parse_use_tree(&mut text[at + head.len()..].chars().peekable(), &[], &mut leaves);
     }
     leaves
 }
 
 /// Parses a path or a `use` tree, and appends each leaf with its alias to `leaves`.
-fn leaves_of(text: &mut Text<'_>, before: &[String], leaves: &mut Vec<Leaf>) {
+fn parse_use_tree(text: &mut Text<'_>, before: &[String], leaves: &mut Vec<Leaf>) {
     let mut path = before.to_vec();
     loop {
         skip_spaces(text);
@@ -76,7 +76,7 @@ fn leaves_of(text: &mut Text<'_>, before: &[String], leaves: &mut Vec<Leaf>) {
                 if text.next_if_eq(&'}').is_some() || text.peek().is_none() {
                     return;
                 }
-                leaves_of(text, &path, leaves);
+                parse_use_tree(text, &path, leaves);
                 skip_spaces(text);
                 if text.next_if_eq(&',').is_none() {
                     text.next_if_eq(&'}');
@@ -84,7 +84,7 @@ fn leaves_of(text: &mut Text<'_>, before: &[String], leaves: &mut Vec<Leaf>) {
                 }
             }
         }
-        let name = word(text);
+        let name = parse_identifier(text);
         if name.is_empty() {
             break;
         }
@@ -95,16 +95,16 @@ fn leaves_of(text: &mut Text<'_>, before: &[String], leaves: &mut Vec<Leaf>) {
     }
     let mut ahead = text.clone();
     skip_spaces(&mut ahead);
-    let alias = (word(&mut ahead) == "as").then(|| {
+    let alias = (parse_identifier(&mut ahead) == "as").then(|| {
         skip_spaces(&mut ahead);
-        let alias = word(&mut ahead);
+        let alias = parse_identifier(&mut ahead);
         *text = ahead;
         alias
     });
     leaves.push((path, alias));
 }
 
-fn word(text: &mut Text<'_>) -> String {
+fn parse_identifier(text: &mut Text<'_>) -> String {
     iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')).collect()
 }
 

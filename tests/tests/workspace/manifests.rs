@@ -61,7 +61,7 @@ fn manifest(folder: &str) -> Table {
     fs::read_to_string(path).unwrap().parse().unwrap()
 }
 
-fn is_ours(dependency: &str) -> bool {
+fn is_workspace_crate(dependency: &str) -> bool {
     dependency.starts_with("peerage")
 }
 
@@ -69,7 +69,7 @@ fn is_ours(dependency: &str) -> bool {
 fn crates_depend_only_on_members_listed_before_them() {
     let crates = crates();
     for (index, member) in crates.iter().enumerate() {
-        for dependency in member.dependencies.iter().filter(|name| is_ours(name)) {
+        for dependency in member.dependencies.iter().filter(|name| is_workspace_crate(name)) {
             let is_below = crates[..index].iter().any(|lower| lower.name == *dependency);
             assert!(is_below, "{} depends on {dependency}, a higher layer", member.name);
         }
@@ -79,14 +79,14 @@ fn crates_depend_only_on_members_listed_before_them() {
 #[test]
 fn cli_depends_only_on_the_api_types() {
     let cli = crates().into_iter().find(|member| member.name == "peerage-cli").unwrap();
-    let ours: Vec<_> = cli.dependencies.iter().filter(|name| is_ours(name)).collect();
+    let ours: Vec<_> = cli.dependencies.iter().filter(|name| is_workspace_crate(name)).collect();
     assert_eq!(ours, ["peerage-api"]);
 }
 
 #[test]
 fn proto_crates_depend_on_no_io_library() {
     for member in crates().iter().filter(|member| member.folder.starts_with("proto")) {
-        for dependency in member.dependencies.iter().filter(|name| !is_ours(name)) {
+        for dependency in member.dependencies.iter().filter(|name| !is_workspace_crate(name)) {
             assert!(IO_FREE.contains(&dependency.as_str()), "{}: {dependency}", member.name);
         }
     }

@@ -14,8 +14,8 @@ use super::Resolver;
 pub struct Zone {
     hosts: Arc<Mutex<BTreeMap<String, Vec<IpAddr>>>>,
     /// How long each lookup takes.
-    takes: Arc<Mutex<Duration>>,
-    asked: Arc<AtomicUsize>,
+    latency: Arc<Mutex<Duration>>,
+    lookups: Arc<AtomicUsize>,
 }
 
 impl Zone {
@@ -26,18 +26,18 @@ impl Zone {
     }
 
     /// Removes a name.
-    pub fn forget(&self, name: &str) {
+    pub fn remove(&self, name: &str) {
         self.hosts.lock().unwrap().remove(name);
     }
 
     /// Sets how long each lookup takes.
-    pub fn take(&self, takes: Duration) {
-        *self.takes.lock().unwrap() = takes;
+    pub fn set_latency(&self, takes: Duration) {
+        *self.latency.lock().unwrap() = takes;
     }
 
     /// Returns the number of lookups so far.
-    pub fn asked(&self) -> usize {
-        self.asked.load(Ordering::Relaxed)
+    pub fn lookup_count(&self) -> usize {
+        self.lookups.load(Ordering::Relaxed)
     }
 
     /// Returns a resolver that queries this zone.
@@ -46,8 +46,8 @@ impl Zone {
         Resolver::of(move |name| {
             let (zone, name) = (zone.clone(), name.as_str().to_owned());
             Box::pin(async move {
-                zone.asked.fetch_add(1, Ordering::Relaxed);
-                let takes = *zone.takes.lock().unwrap();
+                zone.lookups.fetch_add(1, Ordering::Relaxed);
+                let takes = *zone.latency.lock().unwrap();
                 if !takes.is_zero() {
                     tokio::time::sleep(takes).await;
                 }

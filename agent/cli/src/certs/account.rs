@@ -9,18 +9,18 @@ use peerage_api::certs::{
     RolloverAccount, UpdateAccount,
 };
 
-use super::show::{moment, word};
-use super::{confirm, tell};
+use super::show::{format_time, state_name};
+use super::{confirm, report};
 use crate::completion::{accounts, directories};
 use crate::source::read_text;
 use crate::table::Table;
 use crate::text::or_unknown;
-use crate::{Client, Console, Outcome, Stop};
+use crate::{CliError, CliResult, Client, Console};
 
 /// Maximum size of a root certificate or key file, in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
-const ASKING: &str = "contacting the CA";
+const CONTACTING_CA: &str = "contacting the CA";
 
 #[derive(Debug, Subcommand)]
 pub enum AccountCommand {
@@ -29,31 +29,31 @@ pub enum AccountCommand {
     /// List the accounts
     List,
     /// Show an account and who agreed to its terms
-    Show(Named),
+    Show(AccountNameArg),
     /// Change the contacts of an account
     Update {
         #[command(flatten)]
-        account: Named,
+        account: AccountNameArg,
         /// An email address at which the CA can contact you; may be repeated
         #[arg(long, value_name = "MAIL", required = true)]
         contact: Vec<String>,
     },
     /// Replace the key of an account
-    Rollover(Named),
+    Rollover(AccountNameArg),
     /// Close an account at its CA permanently
     Deactivate {
         #[command(flatten)]
-        account: Named,
+        account: AccountNameArg,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
     /// Remove an account that no certificate uses; the CA is not notified
-    Remove(Named),
+    Remove(AccountNameArg),
 }
 
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct AccountNameArg {
     /// The account
     #[arg(add = accounts())]
     name: String,
@@ -88,56 +88,65 @@ pub(super) async fn run(
     command: AccountCommand,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     match command {
         AccountCommand::Add(args) => add(args, client, console).await,
         AccountCommand::List => list(&client.call(&ListAccounts {}).await?, console),
-        AccountCommand::Show(Named { name }) => {
+        AccountCommand::Show(AccountNameArg { name }) => {
             show(&client.call(&GetAccount { name }).await?, console)
         }
-        AccountCommand::Update { account: Named { name }, contact } => {
-            let account =
-                console.attend(ASKING, client.call(&UpdateAccount { name, contact })).await?;
-            tell(&account, format!("the account's contact is now {}", account.contact.join(", ")), console)
+        AccountCommand::Update { account: AccountNameArg { name }, contact } => {
+            let account = console
+                .with_progress(CONTACTING_CA, client.call(&UpdateAccount { name, contact }))
+                .await?;
+            report(
+                &account,
+                format!("the account's contact is now {}", account.contact.join(", ")),
+                console,
+            )
         }
-        AccountCommand::Rollover(Named { name }) => {
-            let account = console.attend(ASKING, client.call(&RolloverAccount { name })).await?;
-            tell(&account, format!("the account {} has a new key", account.name), console)
+        AccountCommand::Rollover(AccountNameArg { name }) => {
+            let account = console
+                .with_progress(CONTACTING_CA, client.call(&RolloverAccount { name }))
+                .await?;
+            report(&account, format!("the account {} has a new key", account.name), console)
         }
-        AccountCommand::Deactivate { account: Named { name }, yes } => {
+        AccountCommand::Deactivate { account: AccountNameArg { name }, yes } => {
             if !yes {
                 let means =
                     format!("this closes {name} permanently, and its certificates are not renewed");
                 confirm(&means, "Deactivate it?", console)?;
             }
-            let account = console.attend(ASKING, client.call(&DeactivateAccount { name })).await?;
-            tell(&account, format!("the account {} is deactivated", account.name), console)
+            let account = console
+                .with_progress(CONTACTING_CA, client.call(&DeactivateAccount { name }))
+                .await?;
+            report(&account, format!("the account {} is deactivated", account.name), console)
         }
-        AccountCommand::Remove(Named { name }) => {
+        AccountCommand::Remove(AccountNameArg { name }) => {
             let dropped = client.call(&RemoveAccount { name }).await?;
-            tell(&dropped, format!("the account {} is removed", dropped.name), console)
+            report(&dropped, format!("the account {} is removed", dropped.name), console)
         }
     }
 }
 
-async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
+async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let mut request = AddAccount {
         name: args.name,
         directory: args.directory,
         contact: args.contact,
         agree: args.agree_tos,
         eab_kid: args.eab_kid,
-        eab_hmac_key: args.eab_hmac_key.map(|given| binding_key(given, console)).transpose()?,
+        eab_hmac_key: args.eab_hmac_key.map(|given| read_eab_key(given, console)).transpose()?,
         ca: args.ca_file.map(|file| read_text(&file, FILE_BYTES_MAX)).transpose()?,
     };
-    let account = match console.attend(ASKING, client.call(&request)).await {
+    let account = match console.with_progress(CONTACTING_CA, client.call(&request)).await {
         Err(error) if error.code == ErrorCode::NeedsForce => {
-            if !console.can_ask() {
+            if !console.can_prompt() {
                 return Err(error.hint("read them, and agree with --agree-tos").into());
             }
             confirm(&error.message, "Do you agree to these terms?", console)?;
             request.agree = true;
-            console.attend(ASKING, client.call(&request)).await?
+            console.with_progress(CONTACTING_CA, client.call(&request)).await?
         }
         answer => answer?,
     };
@@ -146,26 +155,25 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
          once one node has validated a name, any node can get a certificate for that name.",
         account.name, account.directory
     );
-    tell(&account, words, console)
+    report(&account, words, console)
 }
 
 /// Reads the external account binding key from stdin, a file or the argument itself.
-fn binding_key(given: String, console: &mut Console) -> Result<String, Stop> {
+fn read_eab_key(given: String, console: &mut Console) -> Result<String, CliError> {
     let key = match given.strip_prefix('@') {
         Some(file) => read_text(file.as_ref(), FILE_BYTES_MAX)?,
-        None if given == "-" => console.secret("EAB key")?.unwrap_or_default(),
+        None if given == "-" => console.prompt_secret("EAB key")?.unwrap_or_default(),
         None => {
-            console
-                .warn("the key is now in your shell history: prefer - or @FILE");
+            console.warn("the key is now in your shell history: prefer - or @FILE");
             given
         }
     };
     Ok(key.trim().to_owned())
 }
 
-fn list(accounts: &[AcmeAccount], console: &mut Console) -> Outcome {
+fn list(accounts: &[AcmeAccount], console: &mut Console) -> CliResult {
     if console.wants_json() || accounts.is_empty() {
-        return tell(
+        return report(
             &accounts,
             "no accounts: `peerage acme account add NAME` registers one",
             console,
@@ -175,7 +183,7 @@ fn list(accounts: &[AcmeAccount], console: &mut Console) -> Outcome {
     for account in accounts {
         table.row([
             account.name.as_str(),
-            &word(account.state),
+            &state_name(account.state),
             &account.certs.len().to_string(),
             or_unknown(Some(&account.contact.join(","))),
             &account.directory,
@@ -184,15 +192,15 @@ fn list(accounts: &[AcmeAccount], console: &mut Console) -> Outcome {
     console.table(&table)
 }
 
-fn show(account: &AcmeAccount, console: &mut Console) -> Outcome {
+fn show(account: &AcmeAccount, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(account);
     }
     let agreed = account.agreed_by.as_ref().zip(account.agreed_ms);
-    let agreed = agreed.map(|(who, at_ms)| format!("by {who}, {}", moment(at_ms)));
+    let agreed = agreed.map(|(who, at_ms)| format!("by {who}, {}", format_time(at_ms)));
     let mut table = Table::default();
     table.row(["Account", &account.name]);
-    table.row(["State", &word(account.state)]);
+    table.row(["State", &state_name(account.state)]);
     table.row(["Directory", &account.directory]);
     table.row(["URL", or_unknown(account.url.as_deref())]);
     table.row(["Thumbprint", or_unknown(account.thumbprint.as_deref())]);

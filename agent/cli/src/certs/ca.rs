@@ -3,10 +3,10 @@
 use clap::Subcommand;
 use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
 
-use super::show::moment;
+use super::show::format_time;
 use crate::table::Table;
 use crate::text::printable;
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 /// The examples at the end of the help.
 pub(crate) const EXAMPLES: &str = "\
@@ -50,7 +50,7 @@ pub enum CaCommand {
     },
 }
 
-pub(crate) async fn run(command: CaCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(crate) async fn run(command: CaCommand, client: &Client, console: &mut Console) -> CliResult {
     let exports = matches!(command, CaCommand::Export);
     let finishes = matches!(command, CaCommand::Rotate { finish: true, .. });
     let ca = match command {
@@ -69,9 +69,11 @@ pub(crate) async fn run(command: CaCommand, client: &Client, console: &mut Conso
         return console.line(printable(&ca.pem).trim_end());
     }
     console.table(&table(&ca))?;
-    console.say(match (ca.awaits_finish(), ca.known_to.is_empty()) {
-        (true, _) => "install the output of `peerage ca export` on all clients, then run `peerage ca rotate \
-             --finish`",
+    console.info(match (ca.awaits_finish(), ca.known_to.is_empty()) {
+        (true, _) => {
+            "install the output of `peerage ca export` on all clients, then run `peerage ca rotate \
+             --finish`"
+        }
         (_, false) => "a former member can still sign: run `peerage ca rotate`, and then --finish",
         _ if finishes => "remove the old root from all clients: until then they trust its key",
         _ => "`peerage ca export` prints the file that clients trust",
@@ -84,7 +86,7 @@ fn table(ca: &Ca) -> Table {
     for (root, label) in ca.roots.iter().zip(["Root", "New root"]) {
         table.row([label, &root.name]);
         table.row(["  SHA-256", &root.fingerprint]);
-        table.row(["  Expires", &moment(root.until_ms)]);
+        table.row(["  Expires", &format_time(root.until_ms)]);
     }
     if ca.permitted.is_empty() {
         table.row(["Signs for", "any name"]);

@@ -5,11 +5,11 @@ use peerage_api::certs::{
     GetCert, ListCerts, OrderCert, PlanCert, RemoveCert, RevocationReason, RevokeCert, SetCert,
 };
 
-use super::progress::{Waiting, follow};
-use super::wish::Wish;
-use super::{confirm, import, show, tell};
+use super::progress::{CertWaitArgs, follow};
+use super::spec_args::CertSpecArgs;
+use super::{confirm, import, report, show};
 use crate::completion::{certs, nodes};
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 /// The examples at the end of the help.
 pub(crate) const EXAMPLES: &str = "\
@@ -29,7 +29,7 @@ pub enum CertCommand {
     /// Show how a certificate counts against the CA's rate limits; nothing is written or sent
     Plan {
         #[command(flatten)]
-        wish: Wish,
+        wish: CertSpecArgs,
         /// Plan for this number of nodes
         #[arg(long, value_name = "N")]
         count: Option<u32>,
@@ -51,7 +51,7 @@ pub enum CertCommand {
         #[command(flatten)]
         target: Target,
         /// The reason: unspecified, key-compromise, superseded or cessation-of-operation
-        #[arg(long, default_value = "unspecified", value_parser = reason)]
+        #[arg(long, default_value = "unspecified", value_parser = parse_reason)]
         reason: RevocationReason,
         /// Do not ask for confirmation
         #[arg(long, short)]
@@ -71,7 +71,7 @@ pub enum CertCommand {
 #[derive(Debug, Args)]
 pub struct AddArgs {
     #[command(flatten)]
-    wish: Wish,
+    wish: CertSpecArgs,
     /// A field to remove; may be repeated
     #[arg(long, value_name = "FIELD")]
     unset: Vec<String>,
@@ -79,7 +79,7 @@ pub struct AddArgs {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: CertWaitArgs,
 }
 
 #[derive(Debug, Args)]
@@ -97,14 +97,14 @@ pub struct OrderArgs {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: CertWaitArgs,
 }
 
-pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Console) -> CliResult {
     match command {
         CertCommand::Add(args) => add(args, client, console).await,
-        CertCommand::Plan { wish, count } => {
-            let (name, fields) = wish.read(client, console).await?;
+        CertCommand::Plan { wish: spec, count } => {
+            let (name, fields) = spec.into_fields(client, console).await?;
             let plan = client.call(&PlanCert { name, fields, count }).await?;
             match console.wants_json() {
                 true => console.json(&plan),
@@ -125,32 +125,32 @@ pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Con
                 confirm(&format!("this revokes {which} permanently"), "Revoke it?", console)?;
             }
             let request = RevokeCert { name, reason, on };
-            let cert = console.attend("contacting the CA", client.call(&request)).await?;
+            let cert = console.with_progress("contacting the CA", client.call(&request)).await?;
             let words = format!(
                 "{which} is revoked: `peerage cert show {}` shows its replacement",
                 cert.name
             );
-            tell(&cert, words, console)
+            report(&cert, words, console)
         }
         CertCommand::Remove { name } => {
             let words =
                 format!("{name} is no longer renewed; its files are kept, and it is not revoked");
-            tell(&client.call(&RemoveCert { name }).await?, words, console)
+            report(&client.call(&RemoveCert { name }).await?, words, console)
         }
         CertCommand::Import(args) => import::import(args, client, console).await,
     }
 }
 
-async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
-    let (name, fields) = args.wish.read(client, console).await?;
+async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
+    let (name, fields) = args.wish.into_fields(client, console).await?;
     let mut planned = PlanCert { name: name.clone(), fields: fields.clone(), count: None };
     planned.fields.extend(args.unset.iter().map(|field| (field.clone(), serde_json::Value::Null)));
     // Ignore a planning error: the write below reports invalid fields.
     if let Ok(plan) = client.call(&planned).await
         && plan.seconds > 0
     {
-        console.say(show::plan(&plan));
-        if console.can_ask() && !args.yes {
+        console.info(show::plan(&plan));
+        if console.can_prompt() && !args.yes {
             confirm("the nodes will order as fast as the CA's limits allow", "Continue?", console)?;
         }
     }
@@ -160,13 +160,13 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> Outcome {
 
 async fn order(
     request: &OrderCert,
-    waiting: &Waiting,
+    waiting: &CertWaitArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     follow(client.call(request).await?, request.on.as_deref(), waiting, client, console).await
 }
 
-fn reason(word: &str) -> Result<RevocationReason, serde_json::Error> {
+fn parse_reason(word: &str) -> Result<RevocationReason, serde_json::Error> {
     serde_json::from_value(word.into())
 }

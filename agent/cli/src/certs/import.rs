@@ -11,12 +11,12 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
-use super::{show, tell};
+use super::{report, show};
 use crate::completion::assignments_of;
-use crate::settings::{Assignment, given};
+use crate::settings::{Assignment, read_assignments};
 use crate::source::read_text;
 use crate::table::Table;
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 /// Maximum size of a chain or key file, in bytes.
 const PEM_BYTES_MAX: u64 = 64 * 1024;
@@ -42,19 +42,19 @@ pub struct ImportArgs {
 
 /// A certificate in the directory of another program.
 #[derive(Debug, Serialize)]
-struct Found {
+struct DiscoveredCert {
     name: String,
     program: &'static str,
     chain: String,
     key: String,
 }
 
-pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Console) -> CliResult {
     let folder = args.folder.display();
     let mut found = search(&args.folder).map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, format!("cannot read {folder}: {error}"))
     })?;
-    let fields = given("certs", args.fields, false, client, console).await?;
+    let fields = read_assignments("certs", args.fields, false, client, console).await?;
     match (found.as_mut_slice(), args.name) {
         ([], _) => {
             let error = ApiError::new(
@@ -67,14 +67,15 @@ pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Cons
         }
         ([one], Some(name)) => one.name = name,
         (all @ [_, _, ..], name) if name.is_some() || fields.contains_key("folder") => {
-            let message = format!("{} certificates cannot share one name or one directory", all.len());
+            let message =
+                format!("{} certificates cannot share one name or one directory", all.len());
             let hint = "import them one by one; --dry-run alone lists their directories";
             return Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint).into());
         }
         _ => {}
     }
     if !args.dry_run {
-        return take_over(&found, &fields, client, console).await;
+        return import_all(&found, &fields, client, console).await;
     }
     if !console.wants_json() {
         let mut table = Table::new(&["NAME", "FROM", "CHAIN"]);
@@ -83,17 +84,17 @@ pub(super) async fn import(args: ImportArgs, client: &Client, console: &mut Cons
         }
         console.table(&table)?;
     }
-    tell(&found, "nothing was imported", console)
+    report(&found, "nothing was imported", console)
 }
 
 /// Imports the certificates. Continues after a rejected one, since old directories often contain
 /// expired certificates.
-async fn take_over(
-    found: &[Found],
+async fn import_all(
+    found: &[DiscoveredCert],
     fields: &Fields,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     let (mut certs, mut errors) = (Vec::new(), Vec::new());
     for one in found {
         match one.send(fields, client).await {
@@ -106,7 +107,7 @@ async fn take_over(
     }
     if !certs.is_empty() {
         show::list(&certs, console)?;
-        console.say(match certs.iter().all(|cert| cert.fields.contains_key("account")) {
+        console.info(match certs.iter().all(|cert| cert.fields.contains_key("account")) {
             true => "peerage renews them from now on: turn off the other program's timer",
             false => "peerage renews only those that are imported with account=NAME",
         });
@@ -118,7 +119,7 @@ async fn take_over(
     all.map_or(Ok(()), |error| Err(error.into()))
 }
 
-impl Found {
+impl DiscoveredCert {
     /// Returns the certificate directly in `folder`, if there is one.
     fn at(folder: &Path) -> Option<Self> {
         // In Proxmox VE, `local` is a symlink to the directory named after the node.
@@ -152,14 +153,14 @@ impl Found {
 
 /// Finds the certificate in a directory, or those in its immediate subdirectories, and gives each a
 /// unique name. In /etc/pve this reads only `local`, so the keys of other hosts are not copied.
-fn search(folder: &Path) -> io::Result<Vec<Found>> {
-    if let Some(one) = Found::at(folder) {
+fn search(folder: &Path) -> io::Result<Vec<DiscoveredCert>> {
+    if let Some(one) = DiscoveredCert::at(folder) {
         return Ok(vec![one]);
     }
     let live = folder.join("live");
     let entries = fs::read_dir(if live.is_dir() { &live } else { folder })?;
     let below = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<BTreeSet<_>>>()?;
-    let mut found: Vec<_> = below.iter().filter_map(|folder| Found::at(folder)).collect();
+    let mut found: Vec<_> = below.iter().filter_map(|folder| DiscoveredCert::at(folder)).collect();
     let mut taken = BTreeSet::new();
     for one in &mut found {
         let (plain, mut number) = (one.name.clone(), 1);

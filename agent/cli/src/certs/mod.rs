@@ -7,7 +7,7 @@ mod import;
 mod plugin;
 mod progress;
 mod show;
-mod wish;
+mod spec_args;
 
 use std::fmt::Display;
 
@@ -16,7 +16,7 @@ use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
 use super::table::Table;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// The examples at the end of the `peerage acme` help.
 pub(super) const ACME_EXAMPLES: &str = "\
@@ -37,7 +37,11 @@ pub enum AcmeCommand {
     Plugin(plugin::PluginCommand),
 }
 
-pub(super) async fn acme(command: AcmeCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn acme(
+    command: AcmeCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
         AcmeCommand::Account(command) => account::run(command, client, console).await,
         AcmeCommand::Plugin(command) => plugin::run(command, client, console).await,
@@ -45,18 +49,18 @@ pub(super) async fn acme(command: AcmeCommand, client: &Client, console: &mut Co
 }
 
 /// Prints `answer` as JSON with `--json`, otherwise prints the message.
-fn tell(answer: &impl Serialize, words: impl Display, console: &mut Console) -> Outcome {
+fn report(answer: &impl Serialize, message: impl Display, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(answer);
     }
-    console.say(words);
+    console.info(message);
     Ok(())
 }
 
 /// Asks for confirmation of an irreversible action. Without a terminal, it fails and asks for
 /// `--yes`.
-fn confirm(means: &str, question: &str, console: &mut Console) -> Outcome {
-    if !console.can_ask() {
+fn confirm(means: &str, question: &str, console: &mut Console) -> CliResult {
+    if !console.can_prompt() {
         let error = ApiError::new(ErrorCode::Refused, format!("nothing was changed: {means}"));
         return Err(error.hint("pass --yes to proceed").into());
     }

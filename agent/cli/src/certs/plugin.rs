@@ -4,12 +4,12 @@ use clap::Subcommand;
 use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
 use peerage_api::{ApiError, ErrorCode};
 
-use super::{show, tell};
+use super::{report, show};
 use crate::completion::{assignments_of, plugins, types_of};
-use crate::settings::{Assignment, given};
+use crate::settings::{Assignment, read_assignments};
 use crate::table::Table;
 use crate::text::or_unknown;
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 const SECTION: &str = "acme/plugins";
 
@@ -49,16 +49,21 @@ pub enum PluginCommand {
     },
 }
 
-pub(super) async fn run(command: PluginCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn run(
+    command: PluginCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     match command {
         PluginCommand::Add { name, kind, fields, unset } => {
             let mut fields =
-                given(&format!("{SECTION}/{name}"), fields, false, client, console).await?;
+                read_assignments(&format!("{SECTION}/{name}"), fields, false, client, console)
+                    .await?;
             fields.insert("type".to_owned(), kind.into());
             let words = format!(
                 "the plugin {name} is set: `peerage acme plugin test {name} DOMAIN` tries it"
             );
-            tell(&client.call(&SetPlugin { name, fields, unset }).await?, words, console)
+            report(&client.call(&SetPlugin { name, fields, unset }).await?, words, console)
         }
         PluginCommand::List => list(&client.call(&ListPlugins {}).await?, console),
         PluginCommand::Test { name, domain } => {
@@ -66,14 +71,18 @@ pub(super) async fn run(command: PluginCommand, client: &Client, console: &mut C
         }
         PluginCommand::Remove { name } => {
             let dropped = client.call(&RemovePlugin { name }).await?;
-            tell(&dropped, format!("the plugin {} is removed", dropped.name), console)
+            report(&dropped, format!("the plugin {} is removed", dropped.name), console)
         }
     }
 }
 
-fn list(plugins: &[AcmePlugin], console: &mut Console) -> Outcome {
+fn list(plugins: &[AcmePlugin], console: &mut Console) -> CliResult {
     if console.wants_json() || plugins.is_empty() {
-        return tell(&plugins, "no plugins: `peerage acme plugin add NAME TYPE` adds one", console);
+        return report(
+            &plugins,
+            "no plugins: `peerage acme plugin add NAME TYPE` adds one",
+            console,
+        );
     }
     let mut table = Table::new(&["NAME", "CHALLENGE", "CERTS", "FIELDS"]);
     for AcmePlugin { name, challenge, fields, certs } in plugins {
@@ -87,9 +96,9 @@ fn list(plugins: &[AcmePlugin], console: &mut Console) -> Outcome {
     console.table(&table)
 }
 
-async fn test(request: &TestPlugin, client: &Client, console: &mut Console) -> Outcome {
+async fn test(request: &TestPlugin, client: &Client, console: &mut Console) -> CliResult {
     let TestPlugin { name, domain } = request;
-    let test = console.attend("looking for the challenge", client.call(request)).await?;
+    let test = console.with_progress("looking for the challenge", client.call(request)).await?;
     match console.wants_json() {
         true => console.json(&test)?,
         false => console.table(&show::findings(&test.findings))?,
@@ -100,6 +109,6 @@ async fn test(request: &TestPlugin, client: &Client, console: &mut Console) -> O
             .hint("fix the problems that the nodes found and test again; no CA was contacted")
             .into());
     }
-    console.say(format_args!("{name} can validate {domain}"));
+    console.info(format_args!("{name} can validate {domain}"));
     Ok(())
 }

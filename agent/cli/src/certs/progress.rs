@@ -9,16 +9,16 @@ use peerage_api::members::ListMembers;
 use peerage_api::{ApiError, ErrorCode, Span};
 use tokio::time::{Instant, sleep};
 
-use super::show::{moment, step, word};
-use super::tell;
-use crate::{Client, Console, Outcome};
+use super::report;
+use super::show::{format_time, state_name, step};
+use crate::{CliResult, Client, Console};
 
 /// Bounds of the polling interval, which grows with the elapsed time.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
-pub(super) struct Waiting {
+pub(super) struct CertWaitArgs {
     /// Return at once; the nodes continue in the background
     #[arg(long)]
     no_wait: bool,
@@ -32,42 +32,48 @@ pub(super) struct Waiting {
 pub(super) async fn follow(
     mut cert: Cert,
     on: Option<&str>,
-    waiting: &Waiting,
+    waiting: &CertWaitArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     let name = cert.name.clone();
     let look = format!("`peerage cert show {name}` shows the details");
     if waiting.no_wait {
-        return tell(&cert, format!("{name} is {}: {look}", word(cert.state)), console);
+        return report(&cert, format!("{name} is {}: {look}", state_name(cert.state)), console);
     }
     let on = match on {
-        Some(node) => Some(name_of(node, client).await),
+        Some(node) => Some(resolve_node_name(node, client).await),
         None => None,
     };
     let on = on.as_deref();
-    let (begun, mut told) = (Instant::now(), BTreeMap::new());
-    while standing(&cert, on).0.is_under_way() && begun.elapsed() < waiting.timeout.duration() {
+    let (begun, mut printed) = (Instant::now(), BTreeMap::new());
+    while state_and_reason(&cert, on).0.is_under_way()
+        && begun.elapsed() < waiting.timeout.duration()
+    {
         for instance in cert.instances.iter().filter(|instance| instance.state.is_under_way()) {
             let CertInstance { node, holder, step: Some(done), .. } = instance else { continue };
-            if told.insert(node.clone(), *done) != Some(*done) {
+            if printed.insert(node.clone(), *done) != Some(*done) {
                 let who = node.as_ref().or(holder.as_ref()).unwrap_or(&name);
-                console.say(format_args!("{who}: {}", step(*done)));
+                console.info(format_args!("{who}: {}", step(*done)));
             }
         }
-        sleep((begun.elapsed() / 20).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        sleep((begun.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         cert = client.call(&GetCert { name: name.clone() }).await?;
     }
-    let (state, why) = standing(&cert, on);
-    let mut words = format!("{name} is {}", word(state));
+    let (state, why) = state_and_reason(&cert, on);
+    let mut words = format!("{name} is {}", state_name(state));
     if let (CertState::Valid, Some(until_ms)) = (cert.state, cert.until_ms) {
-        words +=
-            &format!(" until {}, on {} of {} nodes", moment(until_ms), cert.deployed, cert.nodes);
+        words += &format!(
+            " until {}, on {} of {} nodes",
+            format_time(until_ms),
+            cert.deployed,
+            cert.nodes
+        );
     }
     words.extend(why.map(|why| format!(": {why}")));
     let error = match state {
-        CertState::Valid | CertState::Disabled => return tell(&cert, words, console),
-        _ if state.needs_person() => ApiError::new(ErrorCode::Failed, words)
+        CertState::Valid | CertState::Disabled => return report(&cert, words, console),
+        _ if state.needs_attention() => ApiError::new(ErrorCode::Failed, words)
             .hint(format!("{look}, and `peerage cert order {name}` tries again now")),
         _ => ApiError::new(ErrorCode::NotReached, words)
             .hint(format!("the nodes continue in the background: {look}")),
@@ -79,14 +85,14 @@ pub(super) async fn follow(
 }
 
 /// Resolves a node name or id prefix to the node's name.
-async fn name_of(node: &str, client: &Client) -> String {
+async fn resolve_node_name(node: &str, client: &Client) -> String {
     let members = client.call(&ListMembers {}).await.unwrap_or_default();
     let named = members.iter().find(|member| member.name.eq_ignore_ascii_case(node));
-    let meant = named.or_else(|| members.iter().find(|member| member.id.starts_with(node)));
-    meant.map_or(node, |member| &member.name).to_owned()
+    let member_found = named.or_else(|| members.iter().find(|member| member.id.starts_with(node)));
+    member_found.map_or(node, |member| &member.name).to_owned()
 }
 
-fn standing<'c>(cert: &'c Cert, on: Option<&str>) -> (CertState, Option<&'c str>) {
+fn state_and_reason<'c>(cert: &'c Cert, on: Option<&str>) -> (CertState, Option<&'c str>) {
     match cert.instances.iter().find(|instance| on.is_some() && instance.node.as_deref() == on) {
         Some(instance) => (instance.state, instance.why.as_deref()),
         None => (cert.state, cert.why.as_deref()),

@@ -4,34 +4,34 @@ use std::time::Duration;
 
 use peerage_api::certs::{Cert, CertInstance, Cost, Deployment, Finding, Plan, Step};
 use peerage_api::settings::Fields;
-use peerage_api::{HowLong, Since};
+use peerage_api::{HumanDuration, Since};
 use serde::Serialize;
 
-use super::tell;
+use super::report;
 use crate::table::Table;
-use crate::text::{bare, count, or_unknown, value};
-use crate::{Console, Outcome};
+use crate::text::{count, or_unknown, unquoted, value};
+use crate::{CliResult, Console};
 
 /// Maximum number of instances shown in full, worst first. The node table lists all of them.
 const INSTANCES_MAX: usize = 5;
 
-pub(super) fn list(certs: &[Cert], console: &mut Console) -> Outcome {
+pub(super) fn list(certs: &[Cert], console: &mut Console) -> CliResult {
     if console.wants_json() || certs.is_empty() {
-        return tell(&certs, "no certificates: `peerage cert add NAME DOMAIN` adds one", console);
+        return report(&certs, "no certificates: `peerage cert add NAME DOMAIN` adds one", console);
     }
     let mut table = Table::new(&["NAME", "STATE", "EXPIRES", "DEPLOYED", "CA", "NAMES", "MESSAGE"]);
     for cert in certs {
-        let issuer = cert.fields.get("account").or(cert.fields.get("type")).map(bare);
+        let issuer = cert.fields.get("account").or(cert.fields.get("type")).map(unquoted);
         let names = cert.fields.get("names").and_then(|names| names.as_array());
         let names =
             names.and_then(|names| names.split_first()).map(|(first, rest)| match rest.len() {
-                0 => bare(first),
-                more => format!("{} +{more}", bare(first)),
+                0 => unquoted(first),
+                more => format!("{} +{more}", unquoted(first)),
             });
         table.row([
             cert.name.as_str(),
-            &word(cert.state),
-            or_unknown(cert.until_ms.map(moment).as_deref()),
+            &state_name(cert.state),
+            or_unknown(cert.until_ms.map(format_time).as_deref()),
             &format!("{}/{}", cert.deployed, cert.nodes),
             or_unknown(issuer.as_deref()),
             or_unknown(names.as_deref()),
@@ -41,13 +41,13 @@ pub(super) fn list(certs: &[Cert], console: &mut Console) -> Outcome {
     console.table(&table)
 }
 
-pub(super) fn cert(cert: &Cert, console: &mut Console) -> Outcome {
+pub(super) fn cert(cert: &Cert, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(cert);
     }
     let mut head = Table::default();
     head.row(["Certificate", &cert.name]);
-    head.row(["State", &word(cert.state)]);
+    head.row(["State", &state_name(cert.state)]);
     if let Some(why) = &cert.why {
         head.row(["Reason", why]);
     }
@@ -69,14 +69,17 @@ pub(super) fn cert(cert: &Cert, console: &mut Console) -> Outcome {
 
 fn instance(instance: &CertInstance, steps: &[Step]) -> Table {
     let mut table = Table::default();
-    table.row([instance.node.as_deref().unwrap_or("shared"), &word(instance.state)]);
+    table.row([instance.node.as_deref().unwrap_or("shared"), &state_name(instance.state)]);
     table.row(["  Names", &instance.names.join(", ")]);
     if let Some(leaf) = &instance.leaf {
         table.row(["  Issuer", &leaf.issuer]);
         table.row(["  Serial", &leaf.serial]);
-        table.row(["  Valid", &format!("{} to {}", moment(leaf.from_ms), moment(leaf.until_ms))]);
+        table.row([
+            "  Valid",
+            &format!("{} to {}", format_time(leaf.from_ms), format_time(leaf.until_ms)),
+        ]);
     }
-    if let Some(next) = instance.next_ms.map(moment) {
+    if let Some(next) = instance.next_ms.map(format_time) {
         let next = match instance.failures {
             0 if instance.has_window => format!("{next}, in the CA's window"),
             0 => next,
@@ -137,12 +140,12 @@ pub(super) fn plan(plan: &Plan) -> Table {
     for Cost { limit, subject, needed, left, .. } in &plan.costs {
         table.row([
             "Limit",
-            &format!("{}: {subject} needs {needed}, and has {left} left", limit.words()),
+            &format!("{}: {subject} needs {needed}, and has {left} left", limit.description()),
         ]);
     }
     let takes = match (plan.seconds, plan.days) {
         (0, _) => "no wait: within all known limits".to_owned(),
-        (seconds, 0 | 1) => HowLong(Duration::from_secs(seconds)).to_string(),
+        (seconds, 0 | 1) => HumanDuration(Duration::from_secs(seconds)).to_string(),
         (_, days) => count(days, "day"),
     };
     table.row(["Takes", &takes]);
@@ -171,11 +174,11 @@ pub(super) fn fields(fields: &Fields) -> String {
 }
 
 /// Returns the API name of a state.
-pub(super) fn word(state: impl Serialize) -> String {
-    bare(&serde_json::to_value(state).unwrap_or_default())
+pub(super) fn state_name(state: impl Serialize) -> String {
+    unquoted(&serde_json::to_value(state).unwrap_or_default())
 }
 
 /// Formats milliseconds since the Unix epoch as RFC 3339, to the second.
-pub(super) fn moment(at_ms: u64) -> String {
+pub(super) fn format_time(at_ms: u64) -> String {
     Since::At(at_ms / 1000 * 1000).to_string().replace(".000", "")
 }

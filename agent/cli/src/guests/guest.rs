@@ -4,18 +4,20 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt as _, stream};
-use peerage_api::guests::{Action, GetGuest, Guest, GuestDetail, Need, PowerGuest, TagGuest};
+use peerage_api::guests::{
+    Action, GetGuest, Guest, GuestDetail, PowerGuest, PowerRequirement, TagGuest,
+};
 use peerage_api::{ApiError, ErrorCode, Span};
 use serde_json::json;
 
-use super::choice;
 use super::rows::{cpu, memory, since, state, table};
+use super::selector;
 use crate::table::Table;
 use crate::text::{count, one_line, or_unknown};
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 /// Maximum number of concurrent power requests.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -87,7 +89,11 @@ pub struct TagArgs {
     pub(super) remove: Vec<String>,
 }
 
-pub(crate) async fn run(command: GuestCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(crate) async fn run(
+    command: GuestCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let (action, args) = match command {
         GuestCommand::Show { guest } => return show(&guest, client, console).await,
         GuestCommand::Tag { guests, tags } => return tag(&guests, tags, client, console).await,
@@ -101,19 +107,19 @@ pub(crate) async fn run(command: GuestCommand, client: &Client, console: &mut Co
     power(action, args, client, console).await
 }
 
-async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
-    let Guest { node_id, engine, key, .. } = choice::one(name, client).await?;
+async fn show(name: &str, client: &Client, console: &mut Console) -> CliResult {
+    let Guest { node_id, engine, key, .. } = selector::select_one(name, client).await?;
     let detail = client.call(&GetGuest { node: node_id, engine, key }).await?;
     if console.wants_json() {
         return console.json(&detail);
     }
-    let GuestDetail { guest, path, trouble, effects, events, .. } = &detail;
+    let GuestDetail { guest, path, trouble: problem, effects, events, .. } = &detail;
     let mut table = Table::new(&[]);
     let since = guest.since.as_ref().zip(since(guest)).map(|(at, age)| format!("{at} ({age})"));
     for (name, value) in [
         ("name", Some(guest.full_name())),
         ("id", Some(guest.id.clone())),
-        ("kind", Some(guest.kind.word().to_owned())),
+        ("kind", Some(guest.kind.as_str().to_owned())),
         ("state", Some(state(guest))),
         ("since", since),
         ("cpu", Some(cpu(guest))),
@@ -125,7 +131,7 @@ async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
         ("tags", Some(guest.tags.join(","))),
         ("member", guest.member.clone()),
         ("permission path", Some(path.clone())),
-        ("stop", effects.get(Action::Stop.word()).cloned()),
+        ("stop", effects.get(Action::Stop.as_str()).cloned()),
     ] {
         table.row([name, or_unknown(value.as_deref())]);
     }
@@ -137,20 +143,26 @@ async fn show(name: &str, client: &Client, console: &mut Console) -> Outcome {
             &format!("{} {}", humantime::format_rfc3339_seconds(at), moment.message),
         ]);
     }
-    trouble.iter().for_each(|trouble| console.say(trouble));
+    problem.iter().for_each(|problem| console.info(problem));
     console.table(&table)
 }
 
-async fn power(action: Action, args: PowerArgs, client: &Client, console: &mut Console) -> Outcome {
-    let choice = choice::several(&args.guests, client, console).await?;
+async fn power(
+    action: Action,
+    args: PowerArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let choice = selector::select_many(&args.guests, client, console).await?;
     let (mut guests, is_target) = (choice.guests.clone(), choice.is_target);
     if is_target {
         guests.retain(|guest| {
-            guest.age_s.is_some() || action.need(guest.engine, guest.state) != Need::Nothing
+            guest.age_s.is_some()
+                || action.need(guest.engine, guest.state) != PowerRequirement::Nothing
         });
     }
     if args.dry_run {
-        console.say(format_args!("this would {action} {}", count(guests.len() as u64, "guest")));
+        console.info(format_args!("this would {action} {}", count(guests.len() as u64, "guest")));
         return if console.wants_json() {
             console.json(&guests)
         } else {
@@ -161,7 +173,7 @@ async fn power(action: Action, args: PowerArgs, client: &Client, console: &mut C
     if is_target
         && !guests.is_empty()
         && !args.yes
-        && console.can_ask()
+        && console.can_prompt()
         && !console.confirm(&table(&guests), &question)?
     {
         return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
@@ -181,39 +193,39 @@ async fn power(action: Action, args: PowerArgs, client: &Client, console: &mut C
     };
     let doing = format!("waiting for the {action}");
     if let ([guest], false) = (&guests[..], is_target) {
-        let powered = console.attend(&doing, ask(guest)).await?;
-        console.say(format_args!("{}: {}", powered.guest, powered.message));
+        let powered = console.with_progress(&doing, ask(guest)).await?;
+        console.info(format_args!("{}: {}", powered.guest, powered.message));
         return if console.wants_json() { console.json(&powered) } else { Ok(()) };
     }
     let mut outcomes = stream::iter(&guests)
         .map(async |guest| (guest, ask(guest).await))
-        .buffer_unordered(AT_ONCE);
-    let (mut told, mut failed) = (Vec::new(), 0);
-    while let Some((guest, outcome)) = console.attend(&doing, outcomes.next()).await {
+        .buffer_unordered(CONCURRENCY);
+    let (mut results, mut failed) = (Vec::new(), 0);
+    while let Some((guest, outcome)) = console.with_progress(&doing, outcomes.next()).await {
         let name = guest.full_name();
         match outcome {
             Ok(powered) => {
-                console.say(format_args!("{name}: {}", powered.message));
-                told.push(json!(powered));
+                console.info(format_args!("{name}: {}", powered.message));
+                results.push(json!(powered));
             }
             Err(error) => {
                 let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-                console.say(format_args!(
+                console.info(format_args!(
                     "{name}: FAILED: {}{hint}",
                     error.message.trim_start_matches(&format!("{name}: "))
                 ));
-                told.push(json!({"guest": name, "action": action, "error": error}));
+                results.push(json!({"guest": name, "action": action, "error": error}));
                 failed += 1;
             }
         }
     }
     if console.wants_json() {
-        console.json(&told)?;
+        console.json(&results)?;
     } else if guests.is_empty() {
-        console.say("nothing to do");
+        console.info("nothing to do");
     }
     match failed {
-        0 => choice.end(),
+        0 => choice.check_complete(),
         _ => Err(ApiError::new(
             ErrorCode::Failed,
             format!("the {action} failed for {failed} of {} guests", guests.len()),
@@ -227,8 +239,8 @@ async fn tag(
     TagArgs { add, remove }: TagArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
-    let (mut all, choice) = (Vec::new(), choice::several(words, client, console).await?);
+) -> CliResult {
+    let (mut all, choice) = (Vec::new(), selector::select_many(words, client, console).await?);
     for Guest { node_id, engine, key, .. } in choice.guests.clone() {
         let tagged = client
             .call(&TagGuest {
@@ -239,7 +251,7 @@ async fn tag(
                 remove: remove.clone(),
             })
             .await?;
-        console.say(format_args!(
+        console.info(format_args!(
             "{}: {}",
             one_line(&tagged.name),
             or_unknown(Some(&tagged.tags.join(",")))
@@ -249,5 +261,5 @@ async fn tag(
     if console.wants_json() {
         console.json(&all)?;
     }
-    choice.end()
+    choice.check_complete()
 }

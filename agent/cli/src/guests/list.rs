@@ -7,14 +7,14 @@ use peerage_api::guests::{GetTree, Guest, WatchGuests, WhoHas};
 use peerage_api::{ApiError, ErrorCode};
 use tokio::time::timeout;
 
-use super::rows::{say_troubles, table};
+use super::rows::{print_problems, table};
 use crate::completion::nodes;
-use crate::follow::{again, may_pass};
+use crate::follow::{is_transient, retry};
 use crate::table::Table;
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 /// Debounce delay of `--watch`, so that a burst of changes prints one list.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// Refresh interval of loads and ages on a terminal.
 const REFRESH: Duration = Duration::from_secs(5);
@@ -45,21 +45,22 @@ pub struct WhoHasArgs {
     what: String,
 }
 
-pub(crate) async fn guests(args: GuestsArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(crate) async fn guests(args: GuestsArgs, client: &Client, console: &mut Console) -> CliResult {
     let options = [("node", args.on), ("engine", args.engine), ("state", args.state)];
     let options = options.into_iter().filter_map(|(key, value)| Some(format!("{key}:{}", value?)));
     let target = args.target.into_iter().chain(options).collect::<Vec<_>>().join(" ");
     let request = GetTree { target: target.clone(), bare: false };
-    let mut tree = console.attend("querying the nodes", client.call(&request)).await?;
+    let mut tree = console.with_progress("querying the nodes", client.call(&request)).await?;
     let follow = WatchGuests { target, ..WatchGuests::default() };
     let mut changes = if args.watch { Some(client.follow(&follow).await?) } else { None };
-    let ages_too = console.shows_to_a_person() && !console.wants_json();
+    let ages_too = console.stdout_is_terminal() && !console.wants_json();
     let mut shown: Option<Vec<Guest>> = None;
     loop {
         let guests: Vec<Guest> =
             tree.iter_mut().flat_map(|branch| std::mem::take(&mut branch.guests)).collect();
         let is_same = |shown: &Vec<Guest>| {
-            shown.len() == guests.len() && guests.iter().zip(shown).all(|(a, b)| a.is_as(b))
+            shown.len() == guests.len()
+                && guests.iter().zip(shown).all(|(a, b)| a.is_unchanged_from(b))
         };
         if ages_too || !shown.as_ref().is_some_and(is_same) {
             match (console.wants_json(), args.watch) {
@@ -70,11 +71,11 @@ pub(crate) async fn guests(args: GuestsArgs, client: &Client, console: &mut Cons
                         console.clear_screen()?;
                     }
                     if guests.is_empty() {
-                        console.say("no guests")
+                        console.info("no guests")
                     } else {
                         console.table(&table(&guests))?
                     }
-                    say_troubles(&tree, console);
+                    print_problems(&tree, console);
                 }
             }
         }
@@ -82,14 +83,14 @@ pub(crate) async fn guests(args: GuestsArgs, client: &Client, console: &mut Cons
         shown = Some(guests);
         match timeout(if ages_too { REFRESH } else { Duration::MAX }, stream.next()).await {
             Ok(Ok(Some(_))) => drop(
-                timeout(SETTLE, async { while let Ok(Some(_)) = stream.next().await {} }).await,
+                timeout(DEBOUNCE, async { while let Ok(Some(_)) = stream.next().await {} }).await,
             ),
-            Ok(_) => *stream = again(async || client.follow(&follow).await, console).await?,
+            Ok(_) => *stream = retry(async || client.follow(&follow).await, console).await?,
             Err(_) => {}
         }
         tree = match client.call(&request).await {
-            Err(error) if may_pass(&error) => {
-                again(async || client.call(&request).await, console).await?
+            Err(error) if is_transient(&error) => {
+                retry(async || client.call(&request).await, console).await?
             }
             answer => answer?,
         };
@@ -100,9 +101,10 @@ pub(crate) async fn who_has(
     WhoHasArgs { what }: WhoHasArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
-    let holders =
-        console.attend("querying the nodes", client.call(&WhoHas { what: what.clone() })).await?;
+) -> CliResult {
+    let holders = console
+        .with_progress("querying the nodes", client.call(&WhoHas { what: what.clone() }))
+        .await?;
     if holders.is_empty() {
         let error = ApiError::new(
             ErrorCode::NotFound,

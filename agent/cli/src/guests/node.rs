@@ -6,12 +6,12 @@ use peerage_api::members::ListMembers;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode, Span};
 
-use super::choice::usage;
 use super::guest::TagArgs;
+use super::selector::usage_error;
 use crate::completion::nodes;
 use crate::table::Table;
 use crate::text::{count, or_unknown};
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
@@ -62,7 +62,7 @@ pub struct MaintenanceArgs {
     mark_only: bool,
 }
 
-pub(crate) async fn run(command: NodeCommand, client: &Client, console: &mut Console) -> Outcome {
+pub(crate) async fn run(command: NodeCommand, client: &Client, console: &mut Console) -> CliResult {
     match command {
         NodeCommand::Drain { args, reason, timeout, yes } => {
             let MaintenanceArgs { node, dry_run, detach, mark_only } = args;
@@ -79,50 +79,57 @@ pub(crate) async fn run(command: NodeCommand, client: &Client, console: &mut Con
                 let stops =
                     plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
                 let what = format!("stop {} of {}", count(stops as u64, "guest"), plan.node);
-                if yes || !console.can_ask() {
-                    console.say(format_args!("{}about to {what}", steps(&plan)));
-                } else if !console.confirm(&steps(&plan), &format!("{what}?"))? {
+                if yes || !console.can_prompt() {
+                    console.info(format_args!("{}about to {what}", steps_table(&plan)));
+                } else if !console.confirm(&steps_table(&plan), &format!("{what}?"))? {
                     return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
                 }
             }
-            let report = console.attend("draining", client.call(&request)).await?;
-            tell(&report, dry_run || detach, console)
+            let report = console.with_progress("draining", client.call(&request)).await?;
+            print_report(&report, dry_run || detach, console)
         }
         NodeCommand::Resume(MaintenanceArgs { node, dry_run, detach, mark_only }) => {
             let report = console
-                .attend("resuming", client.call(&ResumeNode { node, dry_run, detach, mark_only }))
+                .with_progress(
+                    "resuming",
+                    client.call(&ResumeNode { node, dry_run, detach, mark_only }),
+                )
                 .await?;
-            tell(&report, dry_run || detach, console)
+            print_report(&report, dry_run || detach, console)
         }
         NodeCommand::Tag { nodes, tags } => tag(nodes, tags, client, console).await,
     }
 }
 
-fn steps(report: &DrainReport) -> Table {
+fn steps_table(report: &DrainReport) -> Table {
     let mut table =
         Table::new(if report.steps.is_empty() { &[] } else { &["GUEST", "OUTCOME", "MESSAGE"] });
     for step in &report.steps {
-        table.row([&format!("{}:{}", step.engine, step.name), step.outcome.word(), &step.message]);
+        table.row([
+            &format!("{}:{}", step.engine, step.name),
+            step.outcome.as_str(),
+            &step.message,
+        ]);
     }
     table
 }
 
-fn tell(report: &DrainReport, is_plan: bool, console: &mut Console) -> Outcome {
+fn print_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
     if console.wants_json() {
         console.json(report)?
     } else {
-        console.table(&steps(report))?
+        console.table(&steps_table(report))?
     }
     let node = &report.node;
     report
         .unseen
         .iter()
-        .for_each(|engine| console.say(format_args!("guests may still run:  {engine}")));
+        .for_each(|engine| console.info(format_args!("guests may still run:  {engine}")));
     match &report.maintenance {
         Some(maintenance) => {
-            console.say(format_args!("{node} is in maintenance ({})", maintenance.phase.word()))
+            console.info(format_args!("{node} is in maintenance ({})", maintenance.phase.as_str()))
         }
-        None => console.say(format_args!("{node} is not in maintenance")),
+        None => console.info(format_args!("{node} is not in maintenance")),
     }
     if is_plan || report.is_complete() {
         return Ok(());
@@ -140,30 +147,32 @@ async fn tag(
     TagArgs { add, remove }: TagArgs,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     if nodes.iter().any(|word| word.contains(':')) {
         let text = nodes.join(" ");
-        let target = Target::of_nodes(&text).map_err(usage)?;
+        let target = Target::of_nodes(&text).map_err(usage_error)?;
         if !target.is_explicit() {
-            return Err(usage(format!(
+            return Err(usage_error(format!(
                 "{text:?} is neither names of nodes, nor a target such as name:pve-*"
             ))
             .into());
         }
         let members = client.call(&ListMembers {}).await?.into_iter();
         nodes = members
-            .filter(|it| !it.state.is_gone() && target.picks(it))
+            .filter(|it| !it.state.is_gone() && target.matches(it))
             .map(|member| member.id)
             .collect();
         if nodes.is_empty() {
-            return Err(ApiError::new(ErrorCode::NotFound, format!("no node matches {text}")).into());
+            return Err(
+                ApiError::new(ErrorCode::NotFound, format!("no node matches {text}")).into()
+            );
         }
     }
     let mut all = Vec::new();
     for node in nodes {
         let tagged =
             client.call(&TagNode { node, add: add.clone(), remove: remove.clone() }).await?;
-        console.say(format_args!("{}: {}", tagged.name, or_unknown(Some(&tagged.tags.join(",")))));
+        console.info(format_args!("{}: {}", tagged.name, or_unknown(Some(&tagged.tags.join(",")))));
         all.push(tagged);
     }
     if console.wants_json() { console.json(&all) } else { Ok(()) }

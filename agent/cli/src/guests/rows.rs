@@ -27,8 +27,8 @@ pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
         table.row([
             &guest.node,
             &guest.name,
-            guest.engine.word(),
-            guest.kind.word(),
+            guest.engine.as_str(),
+            guest.kind.as_str(),
             &state(guest),
             or_unknown(since(guest).as_deref()),
             &cpu(guest),
@@ -43,7 +43,7 @@ pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
 
 /// Formats the state, with the engine's own status if it differs, and with the age of stale data.
 pub(super) fn state(guest: &Guest) -> String {
-    let (state, word) = (guest.state.word(), &guest.engine_state);
+    let (state, word) = (guest.state.as_str(), &guest.engine_state);
     match guest.age_s {
         Some(age_s) => format!("{state} ({word}, {} ago)", age(age_s)),
         None if word.eq_ignore_ascii_case(state) => state.to_owned(),
@@ -65,18 +65,18 @@ pub(super) fn memory(guest: &Guest) -> String {
 }
 
 /// Prints the reasons why a list may be incomplete.
-pub(super) fn say_troubles(branches: &[Branch], console: &mut Console) {
+pub(super) fn print_problems(branches: &[Branch], console: &mut Console) {
     for branch in branches {
         if !branch.known {
-            console.say(format_args!(
+            console.info(format_args!(
                 "the guests of {} are not known: it does not respond, and no other node has a \
                  replica of its inventory",
                 branch.name
             ));
         }
-        let engines = branch.engines.iter().filter(|it| it.is_news());
+        let engines = branch.engines.iter().filter(|it| it.is_reportable());
         engines
-            .filter_map(|engine| engine.trouble(&branch.name))
-            .for_each(|trouble| console.say(trouble));
+            .filter_map(|engine| engine.error_message(&branch.name))
+            .for_each(|problem| console.info(problem));
     }
 }

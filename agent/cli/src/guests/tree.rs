@@ -4,10 +4,10 @@ use clap::Args;
 use peerage_api::guests::{Branch, GetTree, Guest};
 use peerage_api::node::GetStatus;
 
-use super::rows::{say_troubles, state};
+use super::rows::{print_problems, state};
 use crate::table::Table;
 use crate::text::{count, one_line};
-use crate::{Client, Console, Outcome};
+use crate::{CliResult, Client, Console};
 
 /// Show the Data Center with its nodes and their guests.
 #[derive(Debug, Args)]
@@ -16,9 +16,9 @@ pub struct TreeArgs {
     target: Vec<String>,
 }
 
-pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console) -> CliResult {
     let request = GetTree { target: args.target.join(" "), bare: false };
-    let branches = console.attend("querying the nodes", client.call(&request)).await?;
+    let branches = console.with_progress("querying the nodes", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&branches);
     }
@@ -41,25 +41,25 @@ pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console)
     };
     let top: Vec<&Branch> =
         branches.iter().filter(|branch| branch.host.is_none() || !is_inside(branch)).collect();
-    let mut drawing = Drawing { branches: &branches, table: Table::new(&[]) };
+    let mut drawing = TreePrinter { branches: &branches, table: Table::new(&[]) };
     for (at, branch) in top.iter().enumerate() {
         drawing.node(branch, "", at + 1 == top.len());
     }
     console.table(&drawing.table)?;
-    say_troubles(&branches, console);
+    print_problems(&branches, console);
     Ok(())
 }
 
-struct Drawing<'b> {
+struct TreePrinter<'b> {
     branches: &'b [Branch],
     table: Table,
 }
 
-impl Drawing<'_> {
+impl TreePrinter<'_> {
     fn node(&mut self, branch: &Branch, stem: &str, is_last: bool) {
         let state = match &branch.maintenance {
             Some(maintenance) => {
-                format!("{}, in maintenance ({})", branch.state, maintenance.phase.word())
+                format!("{}, in maintenance ({})", branch.state, maintenance.phase.as_str())
             }
             None => branch.state.to_string(),
         };
@@ -70,7 +70,7 @@ impl Drawing<'_> {
     }
 
     fn guest(&mut self, guest: &Guest, stem: &str, is_last: bool) {
-        let what = format!("{} {}", guest.engine, guest.kind.word());
+        let what = format!("{} {}", guest.engine, guest.kind.as_str());
         let below =
             self.row(stem, is_last, [&guest.name, &what, &state(guest), &guest.tags.join(",")]);
         if let Some(inside) =

@@ -3,12 +3,12 @@
 use clap::Args;
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::settings::GetDocument;
-use peerage_api::{ApiError, ErrorCode, composed};
+use peerage_api::{ApiError, ErrorCode, to_nfc};
 
 use super::super::completion::paths;
 use super::super::table::Table;
 use super::super::text::{one_line, value};
-use super::{Client, Console, Outcome, WaitArgs, reached};
+use super::{CliResult, Client, Console, WaitArgs, check_wait};
 
 #[derive(Debug, Args)]
 pub struct ApproveArgs {
@@ -22,13 +22,17 @@ pub struct ApproveArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn approve(args: ApproveArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn approve(
+    args: ApproveArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let ApproveArgs { path, yes, wait: WaitArgs { wait, timeout } } = args;
     let Some(path) = path else { return list(client, console).await };
-    let pending = pending(&path, client).await?;
+    let pending = find_pending(&path, client).await?;
     if let Some(pending) = pending.as_ref().filter(|_| !yes) {
         let question = one_line(&format!("Send {} there?", pending.secrets.join(" and ")));
-        if !console.can_ask() {
+        if !console.can_prompt() {
             let message = format!("there is no terminal to confirm the destination of {path}");
             let hint = "`peerage settings approve` shows it; then repeat this with --yes";
             return Err(ApiError::new(ErrorCode::NeedsForce, message).hint(hint).into());
@@ -53,17 +57,17 @@ pub(super) async fn approve(args: ApproveArgs, client: &Client, console: &mut Co
     match (console.wants_json(), outcome.changed) {
         (true, _) => console.json(&outcome)?,
         (false, true) => {
-            console.say(format_args!("the destination of {} is approved", outcome.path))
+            console.info(format_args!("the destination of {} is approved", outcome.path))
         }
-        (false, false) => console.say(format_args!("{} needs no approval", outcome.path)),
+        (false, false) => console.info(format_args!("{} needs no approval", outcome.path)),
     }
-    reached("the approval", &outcome.wait)
+    check_wait("the approval", &outcome.wait)
 }
 
 /// Warns if the secrets of a document are withheld. Errors are ignored, since older agents and
 /// backups do not support the query.
 pub(super) async fn warn_if_pending(path: &str, client: &Client, console: &mut Console) {
-    if let Ok(Some(pending)) = pending(path, client).await {
+    if let Ok(Some(pending)) = find_pending(path, client).await {
         warn(&pending, console);
     }
 }
@@ -81,13 +85,13 @@ fn warn(PendingApproval { path, secrets, .. }: &PendingApproval, console: &mut C
     )));
 }
 
-async fn pending(path: &str, client: &Client) -> Result<Option<PendingApproval>, ApiError> {
-    let prefix = composed(path).into_owned();
+async fn find_pending(path: &str, client: &Client) -> Result<Option<PendingApproval>, ApiError> {
+    let prefix = to_nfc(path).into_owned();
     let all = client.call(&ListPendingApprovals { prefix: prefix.clone() }).await?;
     Ok(all.into_iter().find(|pending| pending.path == prefix))
 }
 
-async fn list(client: &Client, console: &mut Console) -> Outcome {
+async fn list(client: &Client, console: &mut Console) -> CliResult {
     let all = client.call(&ListPendingApprovals::default()).await?;
     if console.wants_json() {
         return console.json(&all);
@@ -96,7 +100,7 @@ async fn list(client: &Client, console: &mut Console) -> Outcome {
         console.line(&one_line(&format!("{}: {}", pending.path, pending.secrets.join(", "))))?;
         console.table(&destination(pending))?;
     }
-    console.say(match all.is_empty() {
+    console.info(match all.is_empty() {
         true => "no secret waits for an approval",
         false => "`peerage settings approve PATH` lets the secrets go to that destination",
     });

@@ -1,32 +1,33 @@
 //! `peerage settings compact`.
 
-use peerage_api::settings::{CompactSettings, Compacted, Room};
+use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
 
 use super::super::table::Table;
 use super::super::text::{count, size};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
-pub(super) async fn compact(client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn compact(client: &Client, console: &mut Console) -> CliResult {
     let work = client.call(&CompactSettings {});
-    let compacted = console.attend("discarding history and rewriting the journal", work).await?;
+    let compacted =
+        console.with_progress("discarding history and rewriting the journal", work).await?;
     if console.wants_json() {
         return console.json(&compacted);
     }
     console.table(&table(&compacted))?;
-    console.say(format_args!("{} discarded", count(compacted.forgotten, "change")));
+    console.info(format_args!("{} discarded", count(compacted.forgotten, "change")));
     Ok(())
 }
 
 fn table(Compacted { before, after, .. }: &Compacted) -> Table {
     let mut table = Table::new(&["KEPT", "BEFORE", "AFTER"]);
-    let mut row = |name: &str, of: fn(&Room) -> u64| {
+    let mut row = |name: &str, of: fn(&SettingsUsage) -> u64| {
         table.row([name, &size(of(before)), &size(of(after))]);
     };
-    row("live", |room| room.live_bytes);
-    row("history", |room| room.history_bytes);
-    row("left by removals", |room| room.marker_bytes);
-    row("own records", |room| room.record_bytes);
-    row("journal", |room| room.journal_bytes);
+    row("live", |usage| usage.live_bytes);
+    row("history", |usage| usage.history_bytes);
+    row("left by removals", |usage| usage.marker_bytes);
+    row("own records", |usage| usage.record_bytes);
+    row("journal", |usage| usage.journal_bytes);
     table
 }
 
@@ -35,16 +36,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compacting_shows_what_was_kept_before_and_what_is_now() {
-        let before = Room {
+    fn table_shows_usage_before_and_after() {
+        let before = SettingsUsage {
             live_bytes: 800_000,
             history_bytes: 350_000,
             marker_bytes: 1_000,
             record_bytes: 2_000,
             journal_bytes: 2_400_000,
-            ..Room::default()
+            ..SettingsUsage::default()
         };
-        let after = Room { history_bytes: 0, journal_bytes: 1_000_000, ..before };
+        let after = SettingsUsage { history_bytes: 0, journal_bytes: 1_000_000, ..before };
         let expected = "\
 KEPT              BEFORE    AFTER
 live              800.0 kB  800.0 kB

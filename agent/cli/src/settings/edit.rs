@@ -14,8 +14,8 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::super::completion::paths;
-use super::write::told;
-use super::{Client, Console, Outcome, Stop, WaitArgs, lag, reached};
+use super::write::describe_write;
+use super::{CliError, CliResult, Client, Console, WaitArgs, check_wait, lag};
 
 /// The prefix of the lines that show the error of the last attempt.
 const NOTE: &str = "#! ";
@@ -36,63 +36,70 @@ pub struct EditArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console) -> CliResult {
     let EditArgs { path, wait } = args;
     let mut seen = read(&path, client).await?;
     let section = client.call(&ListSections { section: path.clone() }).await;
     let section = section.ok().and_then(|mut found| found.pop());
-    let mut shown = page(&path, &seen.fields, section.as_ref())?;
-    let mut last = Last::Seen;
+    let mut shown = render_toml(&path, &seen.fields, section.as_ref())?;
+    let mut last = EditorContent::Seen;
     let mut offered = seen.fields.get("type").cloned();
     loop {
-        let edited = edited(&shown).await?;
+        let edited = run_editor(&shown).await?;
         if edited == shown {
             match last {
-                Last::Seen => {
-                    console.say(format_args!("{path}: nothing was changed"));
+                EditorContent::Seen => {
+                    console.info(format_args!("{path}: nothing was changed"));
                     return Ok(());
                 }
                 // Closing the editor without fixing the error aborts the edit.
-                Last::Refused(error) => return Err(kept(error, &edited).into()),
-                Last::Merged => {}
+                EditorContent::Refused(error) => {
+                    return Err(save_rejected_text(error, &edited).into());
+                }
+                EditorContent::Merged => {}
             }
         }
-        let saved = match fields(&edited) {
+        let saved = match parse_fields(&edited) {
             Ok(wanted) => {
-                lag::attend(save(&mut seen, wanted, &wait, client), client, console).await
+                lag::with_replication_progress(
+                    save(&mut seen, wanted, &wait, client),
+                    client,
+                    console,
+                )
+                .await
             }
-            Err(error) => Err(Unsaved { error, merged: None }),
+            Err(error) => Err(EditSaveError { error, merged: None }),
         };
-        let Unsaved { error, merged } = match saved {
-            Ok(Some(outcome)) => return tell(&outcome, console),
+        let EditSaveError { error, merged } = match saved {
+            Ok(Some(outcome)) => return print_outcome(&outcome, console),
             Ok(None) => {
-                console.say(format_args!("{path}: nothing to change"));
+                console.info(format_args!("{path}: nothing to change"));
                 return Ok(());
             }
             Err(unsaved) => unsaved,
         };
         let text = match &merged {
-            Some(merged) => page(&path, merged, section.as_ref()),
+            Some(merged) => render_toml(&path, merged, section.as_ref()),
             // Once the type is chosen, its fields can be shown.
-            None => match fields(&edited) {
+            None => match parse_fields(&edited) {
                 Ok(fields) if fields.get("type") != offered.as_ref() => {
                     offered = fields.get("type").cloned();
-                    page(&path, &fields, section.as_ref())
+                    render_toml(&path, &fields, section.as_ref())
                 }
                 _ => Ok(edited.clone()),
             },
         };
-        let text = text.map_err(|error| kept(error, &edited))?;
-        if !console.can_ask() {
-            return Err(kept(error, &text).into());
+        let text = text.map_err(|error| save_rejected_text(error, &edited))?;
+        if !console.can_prompt() {
+            return Err(save_rejected_text(error, &text).into());
         }
-        shown = noted(&error, &text);
-        last = if merged.is_some() { Last::Merged } else { Last::Refused(error) };
+        shown = with_error_note(&error, &text);
+        last = if merged.is_some() { EditorContent::Merged } else { EditorContent::Refused(error) };
     }
 }
 
 /// What the editor currently shows.
-enum Last {
+enum EditorContent {
     /// The stored document.
     Seen,
     /// A rejected edit, with the error.
@@ -102,7 +109,7 @@ enum Last {
 }
 
 /// Why a document was not saved.
-struct Unsaved {
+struct EditSaveError {
     error: ApiError,
     /// The document merged with concurrent changes, if those touched the same fields.
     merged: Option<Fields>,
@@ -115,8 +122,8 @@ async fn save(
     mut wanted: Fields,
     wait: &WaitArgs,
     client: &Client,
-) -> Result<Option<WriteOutcome>, Unsaved> {
-    let failed = |error| Unsaved { error, merged: None };
+) -> Result<Option<WriteOutcome>, EditSaveError> {
+    let failed = |error| EditSaveError { error, merged: None };
     let mut tries = 0;
     loop {
         tries += 1;
@@ -140,11 +147,11 @@ async fn save(
             outcome => return outcome.map(Some).map_err(failed),
         }
         let now = read(&seen.path, client).await.map_err(failed)?;
-        let merged = merged(&seen.fields, &wanted, &now.fields);
+        let merged = merge_fields(&seen.fields, &wanted, &now.fields);
         *seen = now;
         if !merged.both.is_empty() {
-            return Err(Unsaved {
-                error: overtaken(&merged.both, &seen.fields),
+            return Err(EditSaveError {
+                error: conflict_error(&merged.both, &seen.fields),
                 merged: Some(merged.fields),
             });
         }
@@ -152,7 +159,7 @@ async fn save(
     }
 }
 
-fn overtaken(both: &BTreeSet<String>, now: &Fields) -> ApiError {
+fn conflict_error(both: &BTreeSet<String>, now: &Fields) -> ApiError {
     let is = |field: &String| match now.get(field) {
         Some(value) => format!("{field} is now {value}"),
         None => format!("{field} is now unset"),
@@ -162,13 +169,13 @@ fn overtaken(both: &BTreeSet<String>, now: &Fields) -> ApiError {
     ApiError::new(ErrorCode::Changed, message).hint("set the values that you want, and save")
 }
 
-fn tell(outcome: &WriteOutcome, console: &mut Console) -> Outcome {
+fn print_outcome(outcome: &WriteOutcome, console: &mut Console) -> CliResult {
     if console.wants_json() {
         console.json(outcome)?;
     } else {
-        console.say(told(outcome));
+        console.info(describe_write(outcome));
     }
-    reached(&outcome.path, &outcome.wait)
+    check_wait(&outcome.path, &outcome.wait)
 }
 
 async fn read(path: &str, client: &Client) -> Result<StampedDocument, ApiError> {
@@ -190,7 +197,7 @@ async fn read(path: &str, client: &Client) -> Result<StampedDocument, ApiError> 
 }
 
 /// Opens `shown` in the editor and returns the edited text.
-async fn edited(shown: &str) -> Result<String, Stop> {
+async fn run_editor(shown: &str) -> Result<String, CliError> {
     let failed = |error: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Failed, format!("cannot run the editor: {error}"))
     };
@@ -205,57 +212,60 @@ async fn edited(shown: &str) -> Result<String, Stop> {
     let bytes = std::fs::read(file.path())?;
     let is_new = bytes != shown.as_bytes();
     let text = match ended.success() {
-        true => text::decoded(bytes).map_err(|error| failed(&error)),
+        true => text::decode_text(bytes).map_err(|error| failed(&error)),
         false => Err(failed(&format_args!("{editor} ended with {ended}"))
             .hint("EDITOR names the editor, such as nano; nothing was changed")),
     };
     match text {
         Err(error) if is_new => {
             let (_, place) = file.keep().map_err(|error| error.error)?;
-            Err(in_file(error, &place).into())
+            Err(with_file_hint(error, &place).into())
         }
         text => Ok(text?),
     }
 }
 
 /// Saves the rejected text to a file and adds its path to the error's hint.
-fn kept(error: ApiError, text: &str) -> ApiError {
+fn save_rejected_text(error: ApiError, text: &str) -> ApiError {
     let keep = || -> std::io::Result<std::path::PathBuf> {
         let mut file = tempfile::Builder::new().prefix("peerage-").suffix(".toml").tempfile()?;
         file.write_all(text.as_bytes())?;
         Ok(file.keep()?.1)
     };
     match keep() {
-        Ok(place) => in_file(error, &place),
+        Ok(place) => with_file_hint(error, &place),
         Err(_) => error,
     }
 }
 
 /// Adds the path of the file with the rejected text to the error's hint.
-fn in_file(error: ApiError, place: &Path) -> ApiError {
+fn with_file_hint(error: ApiError, place: &Path) -> ApiError {
     let hint = error.hint.iter().map(|hint| format!("{hint}; ")).collect::<String>();
     let hint = format!("{hint}what you wrote is in {}", place.display());
     ApiError::new(error.code, error.message).hint(hint)
 }
 
 /// Renders a document for editing: its fields, then the unset ones as comments.
-fn page(path: &str, fields: &Fields, section: Option<&SectionInfo>) -> Result<String, ApiError> {
+fn render_toml(
+    path: &str,
+    fields: &Fields,
+    section: Option<&SectionInfo>,
+) -> Result<String, ApiError> {
     let mut page = format!(
         "# {path}\n# Change the fields, save, and close the editor. Lines that begin with # are ignored.\n\
          # To remove a field, delete its line.\n"
     );
     let of_type = fields.get("type").and_then(Value::as_str);
-    let known = section.map(|section| infos(section, of_type)).unwrap_or_default();
+    let known = section.map(|section| field_infos(section, of_type)).unwrap_or_default();
     for (field, value) in fields {
         if let Some(info) = known.iter().find(|info| info.name == *field) {
-            page += &format!("\n# {}\n", about(info));
+            page += &format!("\n# {}\n", field_help(info));
         }
         page += &format!("{} = {}\n", key(field), toml_of(path, field, value)?);
     }
     if let Some(section) = section.filter(|section| !section.types.is_empty() && of_type.is_none())
     {
-        page +=
-            "\n# The document's type. The other fields depend on it: save, and open it again to \
+        page += "\n# The document's type. The other fields depend on it: save, and open it again to \
              see them.\n";
         for one in &section.types {
             page += &format!("#type = \"{}\"    # {}\n", one.name, one.about);
@@ -265,17 +275,17 @@ fn page(path: &str, fields: &Fields, section: Option<&SectionInfo>) -> Result<St
         let example =
             serde_json::from_str(&info.example).unwrap_or(Value::from(info.example.as_str()));
         let example = toml_of(path, &info.name, &example)?;
-        page += &format!("\n# {}\n#{} = {example}\n", about(info), key(&info.name));
+        page += &format!("\n# {}\n#{} = {example}\n", field_help(info), key(&info.name));
     }
     Ok(page)
 }
 
-fn infos<'s>(section: &'s SectionInfo, of_type: Option<&str>) -> Vec<&'s FieldInfo> {
+fn field_infos<'s>(section: &'s SectionInfo, of_type: Option<&str>) -> Vec<&'s FieldInfo> {
     let own = section.types.iter().filter(|one| Some(one.name.as_str()) == of_type);
     own.flat_map(|one| &one.fields).chain(&section.fields).collect()
 }
 
-fn about(info: &FieldInfo) -> String {
+fn field_help(info: &FieldInfo) -> String {
     let required = if info.required { " (required)" } else { "" };
     let default = info.default.iter().map(|default| format!("; default: {default}"));
     format!("{}{required}: {}{}", info.about, info.expected, default.collect::<String>())
@@ -296,7 +306,7 @@ fn toml_of(path: &str, field: &str, value: &Value) -> Result<toml::Value, ApiErr
     })
 }
 
-fn fields(edited: &str) -> Result<Fields, ApiError> {
+fn parse_fields(edited: &str) -> Result<Fields, ApiError> {
     let table: Result<toml::Table, _> = toml::from_str(edited);
     let wrong = |error: toml::de::Error| ApiError::new(ErrorCode::BadRequest, error.to_string());
     let table = table.map_err(wrong)?;
@@ -311,15 +321,15 @@ fn difference(before: &Fields, after: &Fields) -> (Fields, Vec<String>) {
 }
 
 /// The result of a three-way merge.
-struct Merged {
+struct ThreeWayMerge {
     fields: Fields,
     /// The fields that both sides changed differently. They have the local user's value.
     both: BTreeSet<String>,
 }
 
-fn merged(before: &Fields, mine: &Fields, theirs: &Fields) -> Merged {
+fn merge_fields(before: &Fields, mine: &Fields, theirs: &Fields) -> ThreeWayMerge {
     let names: BTreeSet<&String> = before.keys().chain(mine.keys()).chain(theirs.keys()).collect();
-    let mut merged = Merged { fields: BTreeMap::new(), both: BTreeSet::new() };
+    let mut merged = ThreeWayMerge { fields: BTreeMap::new(), both: BTreeSet::new() };
     for name in names {
         let (was, mine, theirs) = (before.get(name), mine.get(name), theirs.get(name));
         if mine != was && theirs != was && mine != theirs {
@@ -332,7 +342,7 @@ fn merged(before: &Fields, mine: &Fields, theirs: &Fields) -> Merged {
 }
 
 /// Returns `text` with the error as comment lines at the top.
-fn noted(error: &ApiError, text: &str) -> String {
+fn with_error_note(error: &ApiError, text: &str) -> String {
     let hint = error.hint.iter().flat_map(|hint| hint.lines());
     let note = error.message.lines().chain(hint).map(|line| format!("{NOTE}{line}\n"));
     format!("{}{}", note.collect::<String>(), without_notes(text))
@@ -354,43 +364,46 @@ mod tests {
     }
 
     #[test]
-    fn a_page_says_the_document_and_names_what_it_could_have() {
+    fn rendered_toml_round_trips_and_lists_unset_fields() {
         let before = of(
             json!({"type": "nfs", "server": "10.0.0.9", "x y".replace(' ', "+"): {"a": [1, 2.5]},
                                "note": "two\nlines \"quoted\""}),
         );
         let section = SectionInfo::at("storage/nas1").unwrap();
-        let page = page("storage/nas1", &before, Some(&section)).unwrap();
-        assert_eq!(fields(&page).unwrap(), before, "{page}");
+        let page = render_toml("storage/nas1", &before, Some(&section)).unwrap();
+        assert_eq!(parse_fields(&page).unwrap(), before, "{page}");
         assert!(
             page.contains("\n#export = \"/srv/data\"\n") && page.contains("(required)"),
             "{page}"
         );
         let chosen = page.replace("#export = \"/srv/data\"", "export = \"/srv/vm\"");
-        let (set, unset) = difference(&before, &fields(&chosen).unwrap());
+        let (set, unset) = difference(&before, &parse_fields(&chosen).unwrap());
         assert_eq!((set, unset), (of(json!({"export": "/srv/vm"})), vec![]));
-        let empty = super::page("storage/nas2", &Fields::new(), Some(&section)).unwrap();
-        assert!(fields(&empty).unwrap().is_empty());
-        let chosen = fields(&empty.replace("#type = \"nfs\"", "type = \"nfs\"")).unwrap();
+        let empty = super::render_toml("storage/nas2", &Fields::new(), Some(&section)).unwrap();
+        assert!(parse_fields(&empty).unwrap().is_empty());
+        let chosen = parse_fields(&empty.replace("#type = \"nfs\"", "type = \"nfs\"")).unwrap();
         assert_eq!(chosen, of(json!({"type": "nfs"})));
     }
 
     #[test]
-    fn what_two_people_changed_comes_together_and_what_both_changed_is_named() {
+    fn merge_combines_changes_and_reports_conflicts() {
         let before = of(json!({"a": 1, "b": 1, "c": 1, "d": 1}));
         let mine = of(json!({"a": 2, "b": 2, "d": 1, "e": 5}));
         let theirs = of(json!({"a": 1, "b": 3, "c": 1, "d": 4}));
-        let Merged { fields, both } = merged(&before, &mine, &theirs);
+        let ThreeWayMerge { fields, both } = merge_fields(&before, &mine, &theirs);
         assert_eq!(fields, of(json!({"a": 2, "b": 2, "d": 4, "e": 5})));
         assert_eq!(both, ["b".to_owned()].into());
     }
 
     #[test]
-    fn a_note_goes_with_the_next_attempt() {
+    fn error_note_is_replaced_on_the_next_attempt() {
         let error = ApiError::new(ErrorCode::BadRequest, "wrong\nhere").hint("do this");
-        let first = noted(&error, "a = 1\n");
+        let first = with_error_note(&error, "a = 1\n");
         assert_eq!(first, "#! wrong\n#! here\n#! do this\na = 1\n");
-        assert_eq!(noted(&ApiError::new(ErrorCode::Failed, "x"), &first), "#! x\na = 1\n");
+        assert_eq!(
+            with_error_note(&ApiError::new(ErrorCode::Failed, "x"), &first),
+            "#! x\na = 1\n"
+        );
         let script = "a = '''\n#!/bin/sh\n'''\n";
         assert_eq!(without_notes(script), script);
     }

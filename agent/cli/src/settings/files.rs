@@ -7,22 +7,22 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use peerage_api::apply::{APPLY_BYTES_MAX, Applied, ApplyDocuments, PlannedChange};
-use peerage_api::formats::{Form, of_unnamed};
+use peerage_api::formats::{DocumentFileFormat, parse_detecting_format};
 use peerage_api::settings::{Document, ListDocuments};
-use peerage_api::{ApiError, ErrorCode, composed};
+use peerage_api::{ApiError, ErrorCode, to_nfc};
 
 use super::super::source::read_text;
 use super::super::text::{one_line, value};
-use super::{Client, Console, Outcome, Stop, WaitArgs, lag, reached};
+use super::{CliError, CliResult, Client, Console, WaitArgs, check_wait, lag};
 
 /// Maximum size of a file to apply, in bytes. Far above the size of all settings of a cluster.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-pub(super) async fn export(client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn export(client: &Client, console: &mut Console) -> CliResult {
     let all = ListDocuments::default();
-    let documents = console.attend("querying the agent", client.call(&all)).await?;
+    let documents = console.with_progress("querying the agent", client.call(&all)).await?;
     // Always print indented JSON, even without `--json`, so that two exports can be diffed.
-    console.json_text(&documents)
+    console.json_pretty(&documents)
 }
 
 /// Write the documents of a file atomically.
@@ -48,14 +48,14 @@ pub struct ApplyArgs {
 }
 
 /// Writes the fields that differ from the file, as one commit.
-pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Console) -> CliResult {
     let ApplyArgs { file, dry_run, prune, parts, wait: WaitArgs { wait, timeout } } = args;
     let documents = read(&file, console)?;
     let chunks: Vec<&[Document]> = match parts {
         Some(n) if !documents.is_empty() => documents.chunks(n.get()).collect(),
         _ => vec![&documents],
     };
-    named_once(&documents)?;
+    check_no_duplicates(&documents)?;
     let request = |part: &[Document]| ApplyDocuments {
         documents: part.to_vec(),
         prune: prune.clone(),
@@ -67,19 +67,19 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
     for part in &chunks {
         let size = serde_json::to_vec(&request(part)).map_or(0, |json| json.len());
         if size > APPLY_BYTES_MAX {
-            return Err(too_large(size).into());
+            return Err(too_large_error(size).into());
         }
     }
     let mut all: Option<Applied> = None;
     for part in chunks {
         let request = request(part);
-        let done = lag::attend(client.call(&request), client, console).await;
+        let done = lag::with_replication_progress(client.call(&request), client, console).await;
         let done = done.map_err(|error| match &all {
-            Some(before) => stopped_after(before, error),
+            Some(before) => with_partial_result(before, error),
             None => error,
         })?;
         all = Some(match all {
-            Some(before) => together(before, done),
+            Some(before) => combine(before, done),
             None => done,
         });
     }
@@ -96,20 +96,20 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
             false => ["changed", "removed"],
         };
         for (paths, verb) in [changed, removed].into_iter().zip(verbs) {
-            paths.iter().for_each(|path| console.say(format!("{path}: {verb}")));
+            paths.iter().for_each(|path| console.info(format!("{path}: {verb}")));
         }
-        console.say(told(&applied));
+        console.info(summarize(&applied));
     }
     match dry_run {
         true => Ok(()),
-        false => reached("what was applied", &applied.wait),
+        false => check_wait("what was applied", &applied.wait),
     }
 }
 
 /// Rejects a file that lists a document twice: across two parts, the later one would silently win.
-fn named_once(documents: &[Document]) -> Result<(), ApiError> {
+fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
     let mut named = BTreeSet::new();
-    match documents.iter().find(|document| !named.insert(composed(&document.path))) {
+    match documents.iter().find(|document| !named.insert(to_nfc(&document.path))) {
         None => Ok(()),
         Some(twice) => {
             let message = format!("{} is named twice", twice.path);
@@ -120,7 +120,7 @@ fn named_once(documents: &[Document]) -> Result<(), ApiError> {
 }
 
 /// Combines the results of two parts.
-fn together(before: Applied, after: Applied) -> Applied {
+fn combine(before: Applied, after: Applied) -> Applied {
     Applied {
         changed: before.changed + after.changed,
         unchanged: before.unchanged + after.unchanged,
@@ -134,7 +134,7 @@ fn together(before: Applied, after: Applied) -> Applied {
     }
 }
 
-fn told(applied: &Applied) -> String {
+fn summarize(applied: &Applied) -> String {
     let Applied { changed, unchanged, removed, dry_run, .. } = applied;
     let done = if *dry_run { "would be " } else { "" };
     let of = |count: &usize| if *count == 1 { "document" } else { "documents" };
@@ -147,14 +147,14 @@ fn told(applied: &Applied) -> String {
             }
         );
     }
-    let mut told = format!("{changed} {} {done}changed, {unchanged} unchanged", of(changed));
+    let mut summary = format!("{changed} {} {done}changed, {unchanged} unchanged", of(changed));
     if *removed > 0 {
-        told += &format!(", {removed} {done}removed");
+        summary += &format!(", {removed} {done}removed");
     }
-    told
+    summary
 }
 
-fn too_large(size: usize) -> ApiError {
+fn too_large_error(size: usize) -> ApiError {
     let mb = |bytes: usize| bytes as f64 / 1e6;
     let (size, most) = (mb(size), mb(APPLY_BYTES_MAX));
     let message =
@@ -166,22 +166,22 @@ fn too_large(size: usize) -> ApiError {
 }
 
 /// Adds to the error what the earlier parts wrote, which is not rolled back.
-fn stopped_after(before: &Applied, error: ApiError) -> ApiError {
-    let message = format!("{} (in the parts before it: {})", error.message, told(before));
+fn with_partial_result(before: &Applied, error: ApiError) -> ApiError {
+    let message = format!("{} (in the parts before it: {})", error.message, summarize(before));
     ApiError { message, ..error }
 }
 
 /// Reads the documents of a file, or of all TOML, YAML and JSON files in a directory.
-fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, Stop> {
+fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, CliError> {
     let name = file.display().to_string();
     if name == "-" {
-        return Ok(of_unnamed(&console.read_all()?, &name)?);
+        return Ok(parse_detecting_format(&console.read_all()?, &name)?);
     }
     if !file.is_dir() {
         let text = read_text(file, FILE_BYTES_MAX)?;
-        return Ok(match Form::named(file) {
+        return Ok(match DocumentFileFormat::from_extension(file) {
             Some(form) => form.read(&text, &name)?,
-            None => of_unnamed(&text, &name)?,
+            None => parse_detecting_format(&text, &name)?,
         });
     }
     let entries = fs::read_dir(file).and_then(|entries| entries.collect::<Result<Vec<_>, _>>());
@@ -189,7 +189,7 @@ fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, Stop> {
         ApiError::new(ErrorCode::BadRequest, format!("cannot read {name}: {error}"))
     })?;
     let mut files: Vec<PathBuf> = entries.into_iter().map(|entry| entry.path()).collect();
-    files.retain(|file| Form::named(file).is_some());
+    files.retain(|file| DocumentFileFormat::from_extension(file).is_some());
     files.sort();
     if files.is_empty() {
         let message = format!("{name} contains no settings files");
@@ -214,12 +214,12 @@ pub struct DiffArgs {
     prune: Option<String>,
 }
 
-pub(super) async fn diff(args: DiffArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn diff(args: DiffArgs, client: &Client, console: &mut Console) -> CliResult {
     let documents = read(&args.file, console)?;
-    named_once(&documents)?;
+    check_no_duplicates(&documents)?;
     let request =
         ApplyDocuments { documents, prune: args.prune, dry_run: true, ..ApplyDocuments::default() };
-    let applied = console.attend("comparing", client.call(&request)).await?;
+    let applied = console.with_progress("comparing", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&applied.changes);
     }
@@ -234,6 +234,6 @@ pub(super) async fn diff(args: DiffArgs, client: &Client, console: &mut Console)
             }
         }
     }
-    console.say(told(&applied));
+    console.info(summarize(&applied));
     Ok(())
 }

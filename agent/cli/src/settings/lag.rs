@@ -4,13 +4,13 @@ use peerage_api::members::{Lag, ListLag};
 
 use super::super::table::Table;
 use super::super::text::{UNKNOWN, age, count, or_unknown, short};
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Maximum number of lagging members named in the progress line.
 const NAMED_MAX: usize = 3;
 
-pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
-    let members = console.attend("querying the agent", client.call(&ListLag {})).await?;
+pub(super) async fn lag(client: &Client, console: &mut Console) -> CliResult {
+    let members = console.with_progress("querying the agent", client.call(&ListLag {})).await?;
     if console.wants_json() {
         return console.json(&members);
     }
@@ -23,20 +23,20 @@ pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
             (false, None) => UNKNOWN.to_owned(),
         };
         let behind = member.behind.map_or(UNKNOWN.to_owned(), |behind| count(behind, "change"));
-        let said = age_s.map_or(UNKNOWN.to_owned(), |age_s| format!("{} ago", age(age_s)));
+        let reported = age_s.map_or(UNKNOWN.to_owned(), |age_s| format!("{} ago", age(age_s)));
         table.row([
             name.as_str(),
             &holds,
             &behind,
             or_unknown(since.as_deref()),
-            &said,
+            &reported,
             or_unknown(message.as_deref()),
         ]);
     }
     console.table(&table)?;
     match members.iter().filter(|member| !member.in_sync).count() {
-        0 => console.say("all nodes are in sync"),
-        behind => console.say(format_args!(
+        0 => console.info("all nodes are in sync"),
+        behind => console.info(format_args!(
             "{behind} of {} nodes are not in sync yet; they catch up automatically",
             members.len()
         )),
@@ -45,17 +45,17 @@ pub(super) async fn lag(client: &Client, console: &mut Console) -> Outcome {
 }
 
 /// Awaits a write and shows its replication progress.
-pub(super) async fn attend<T>(
+pub(super) async fn with_replication_progress<T>(
     write: impl Future<Output = T>,
     client: &Client,
     console: &mut Console,
 ) -> T {
-    let progress = async || Some(so_far(&client.call(&ListLag {}).await.ok()?));
-    console.attend_with("waiting for the nodes", progress, write).await
+    let progress = async || Some(progress_text(&client.call(&ListLag {}).await.ok()?));
+    console.with_progress_detail("waiting for the nodes", progress, write).await
 }
 
 /// Describes how many members are in sync with this node, and names those that are not.
-fn so_far(members: &[Lag]) -> String {
+fn progress_text(members: &[Lag]) -> String {
     let late = members.iter().filter(|member| !member.in_sync);
     let named = late.clone().take(NAMED_MAX).map(|member| match &member.message {
         Some(why) => format!("{} ({why})", member.name),

@@ -1,15 +1,15 @@
 //! `peerage settings`: one command per verb.
 
 mod approve;
+mod audit;
 mod compact;
-mod deeds;
 mod edit;
-mod effects;
 mod files;
-mod going_back;
 mod lag;
+mod rollback;
 mod schema;
 mod show;
+mod status;
 mod watch;
 mod write;
 
@@ -17,8 +17,8 @@ use clap::{Args, Subcommand};
 use peerage_api::schema::sections_help;
 use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
-pub(super) use self::write::{Assignment, given};
-use super::{Client, Console, Outcome, Stop};
+pub(super) use self::write::{Assignment, read_assignments};
+use super::{CliError, CliResult, Client, Console};
 
 /// Read and write the cluster's settings.
 #[derive(Debug, Subcommand)]
@@ -65,7 +65,7 @@ pub enum SettingsCommand {
     /// List conflicts: concurrent edits of the same field
     Conflicts,
     /// Resolve a conflict by choosing an edit or setting another value
-    Settle(write::SettleArgs),
+    Settle(write::ResolveArgs),
     /// List the secrets that former members know, until you rotate them
     Secrets,
     /// List secrets that are withheld from their destination, or approve one such destination
@@ -79,9 +79,9 @@ pub enum SettingsCommand {
     /// Show which nodes are not in sync yet, and why
     Lag,
     /// Show whether a document is applied on each node, and if not, why
-    Status(effects::StatusArgs),
+    Status(status::StatusArgs),
     /// Send a test notification, or the metrics, from this node to a target now
-    Test(effects::TestArgs),
+    Test(status::TestArgs),
     /// Print changes as they happen
     Watch(watch::WatchArgs),
     /// Write all documents of a file or directory (TOML, YAML or JSON) atomically
@@ -102,26 +102,26 @@ pub(super) async fn run(
     command: SettingsCommand,
     client: &Client,
     console: &mut Console,
-) -> Outcome {
+) -> CliResult {
     match command {
         SettingsCommand::List(args) => show::list(args, client, console).await,
         SettingsCommand::Get(args) => show::get(args, client, console).await,
         SettingsCommand::Set(args) => write::set(args, client, console).await,
         SettingsCommand::Edit(args) => edit::edit(args, client, console).await,
-        SettingsCommand::Try(args) => write::try_out(args, client, console).await,
+        SettingsCommand::Try(args) => write::try_fields(args, client, console).await,
         SettingsCommand::Confirm(args) => write::confirm(args, client, console).await,
         SettingsCommand::Unset(args) => write::unset(args, client, console).await,
         SettingsCommand::History(args) => show::history(args, client, console).await,
         SettingsCommand::Revert(args) => write::revert(args, client, console).await,
         SettingsCommand::Schema(args) => schema::schema(args, client, console).await,
         SettingsCommand::Conflicts => show::conflicts(client, console).await,
-        SettingsCommand::Settle(args) => write::settle(args, client, console).await,
+        SettingsCommand::Settle(args) => write::resolve(args, client, console).await,
         SettingsCommand::Secrets => show::secrets(client, console).await,
         SettingsCommand::Approve(args) => approve::approve(args, client, console).await,
-        SettingsCommand::Verify => going_back::verify(client, console).await,
+        SettingsCommand::Verify => rollback::verify(client, console).await,
         SettingsCommand::Lag => lag::lag(client, console).await,
-        SettingsCommand::Status(args) => effects::status(args, client, console).await,
-        SettingsCommand::Test(args) => effects::test(args, client, console).await,
+        SettingsCommand::Status(args) => status::status(args, client, console).await,
+        SettingsCommand::Test(args) => status::test(args, client, console).await,
         SettingsCommand::Watch(args) => watch::watch(args, client, console).await,
         SettingsCommand::Apply(args) => files::apply(args, client, console).await,
         SettingsCommand::Diff(args) => files::diff(args, client, console).await,
@@ -143,7 +143,7 @@ struct WaitArgs {
 }
 
 /// Fails unless the write reached as many nodes as the caller asked for.
-fn reached(what: &str, wait: &WaitOutcome) -> Result<(), Stop> {
+fn check_wait(what: &str, wait: &WaitOutcome) -> Result<(), CliError> {
     if wait.met {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use peerage_api::{ApiError, ErrorCode};
 
 use super::super::completion::sections;
 use super::super::table::Table;
-use super::{Client, Console, Outcome};
+use super::{CliResult, Client, Console};
 
 /// Show the fields that a document may have.
 #[derive(Debug, Args)]
@@ -19,7 +19,7 @@ pub struct SchemaArgs {
     of_type: Option<String>,
 }
 
-pub(super) async fn schema(args: SchemaArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn schema(args: SchemaArgs, client: &Client, console: &mut Console) -> CliResult {
     let SchemaArgs { section, of_type } = args;
     let all = section.is_none();
     let sections =
@@ -31,7 +31,7 @@ pub(super) async fn schema(args: SchemaArgs, client: &Client, console: &mut Cons
         let mut table = Table::new(&["SECTION", "DESCRIPTION"]);
         sections.iter().for_each(|section| table.row([&section.name, &section.about]));
         console.table(&table)?;
-        console.say(
+        console.info(
             "documents outside these sections may have any fields; `peerage settings schema \
              SECTION` shows the fields",
         );
@@ -43,7 +43,7 @@ pub(super) async fn schema(args: SchemaArgs, client: &Client, console: &mut Cons
     Ok(())
 }
 
-fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> Outcome {
+fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> CliResult {
     let SectionInfo { name, about, types, .. } = section;
     console.line(&format!("{name}: {about}"))?;
     let Some(wanted) = of_type else {
@@ -52,7 +52,7 @@ fn show(section: &SectionInfo, of_type: Option<&str>, console: &mut Console) -> 
             types.iter().for_each(|one| table.row([&one.name, &one.about]));
             console.table(&table)?;
             console
-                .say(format!("`peerage settings schema {name} TYPE` shows the fields of a type"));
+                .info(format!("`peerage settings schema {name} TYPE` shows the fields of a type"));
         }
         return console.table(&fields(section.fields.iter()));
     };

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use peerage_api::deeds::ListDeeds;
+use peerage_api::audit::ListAuditEntries;
 use peerage_api::is_sealed;
-use peerage_api::secrets::{ExposedSecret, ListExposed, OF_USERS};
+use peerage_api::secrets::{ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::{
     Conflict, Edit, FieldMeta, Fields, GetDocument, GetHistory, ListConflicts, ListDocuments,
     LosingEdit,
 };
-use peerage_api::{ApiError, ErrorCode, Since, composed};
+use peerage_api::{ApiError, ErrorCode, Since, to_nfc};
 
 use super::super::completion::{fields as fields_to_name, nodes, paths};
 use super::super::table::Table;
-use super::super::text::{bare, change, count, one_line, printable, value};
+use super::super::text::{count, describe_change, one_line, printable, unquoted, value};
 use super::approve::warn_if_pending;
-use super::{Client, Console, Outcome, deeds};
+use super::{CliResult, Client, Console, audit};
 
 /// List documents with their fields.
 #[derive(Debug, Args)]
@@ -40,7 +40,7 @@ pub struct ListArgs {
 
 /// Returns a client for the backup, if one is given, or else for the agent. Warns if the backup is
 /// damaged.
-fn asked(
+fn source_client(
     file: Option<PathBuf>,
     client: &Client,
     console: &mut Console,
@@ -52,23 +52,23 @@ fn asked(
         let folder = folder.display();
         console.warn(format_args!("{folder} is damaged, and settings may be missing: {damage}"));
     }
-    Ok(client.on(file))
+    Ok(client.with_backup_file(file))
 }
 
-pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console) -> CliResult {
     let request = ListDocuments { prefix: args.prefix, full: args.full, at: args.at };
-    let asked = asked(args.file, client, console)?;
-    let documents = console.attend("asking", asked.call(&request)).await?;
+    let asked = source_client(args.file, client, console)?;
+    let documents = console.with_progress("asking", asked.call(&request)).await?;
     if console.wants_json() {
         return console.json(&documents);
     }
     if documents.is_empty() {
-        console.say("no documents");
+        console.info("no documents");
     }
     for document in &documents {
         console.line(&one_line(&document.path))?;
         console.table(&fields(&document.fields, document.meta.as_ref()).indented(2))?;
-        warn_of(&document.path, &document.faults, console);
+        warn_violations(&document.path, &document.faults, console);
         if !document.lost.is_empty() {
             let fields = document.lost.join(", ");
             console.warn(one_line(&format!(
@@ -81,9 +81,10 @@ pub(super) async fn list(args: ListArgs, client: &Client, console: &mut Console)
 }
 
 /// Warns about the schema violations of a document.
-fn warn_of(path: &str, faults: &[String], console: &mut Console) {
+fn warn_violations(path: &str, faults: &[String], console: &mut Console) {
     for fault in faults {
-        console.warn(one_line(&format!("{path} does not match the schema of its section: {fault}")));
+        console
+            .warn(one_line(&format!("{path} does not match the schema of its section: {fault}")));
     }
 }
 
@@ -131,62 +132,64 @@ pub struct GetArgs {
 }
 
 /// Fails if requested secrets could not be decrypted, naming each field and the reason.
-fn all_opened<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> Outcome {
-    let told = Vec::from_iter(
+fn check_decrypted<'d>(unopened: impl Iterator<Item = (&'d String, &'d String)>) -> CliResult {
+    let reasons = Vec::from_iter(
         unopened.map(|(field, why)| one_line(&format!("cannot decrypt {field}: {why}"))),
     );
-    if told.is_empty() {
+    if reasons.is_empty() {
         Ok(())
     } else {
-        Err(ApiError::new(ErrorCode::Refused, told.join("; ")).into())
+        Err(ApiError::new(ErrorCode::Refused, reasons.join("; ")).into())
     }
 }
 
-pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn get(args: GetArgs, client: &Client, console: &mut Console) -> CliResult {
     let request =
         GetDocument { path: args.path, at: args.at, full: args.full, reveal: args.reveal };
     let is_current = args.file.is_none() && request.at.is_none();
-    let document = asked(args.file, client, console)?.call(&request).await?;
+    let document = source_client(args.file, client, console)?.call(&request).await?;
     let Some(field) = args.field else {
         if console.wants_json() {
-            return console.json(&document).and_then(|()| all_opened(document.unopened.iter()));
+            return console
+                .json(&document)
+                .and_then(|()| check_decrypted(document.unopened.iter()));
         }
         console.table(&fields(&document.fields, document.meta.as_ref()))?;
-        warn_of(&document.path, &document.faults, console);
+        warn_violations(&document.path, &document.faults, console);
         if is_current {
             warn_if_pending(&document.path, client, console).await;
         }
         for tried in &document.tried {
             let fields = tried.fields.join(", ");
-            console.say(format_args!(
+            console.info(format_args!(
                 "{fields} tried by {} on {} until {}; to keep it: peerage settings confirm {}",
                 tried.actor, tried.writer, tried.until, document.path
             ));
         }
         if let Some(fields) = &document.in_force {
-            console.say(match change(fields, &[], false) {
+            console.info(match describe_change(fields, &[], false) {
                 fields if fields.is_empty() => "no valid state is known".to_owned(),
                 fields => format!("the last valid state: {fields}"),
             });
         }
-        return all_opened(document.unopened.iter());
+        return check_decrypted(document.unopened.iter());
     };
-    let Some(found) = document.fields.get(&*composed(&field)) else {
+    let Some(found) = document.fields.get(&*to_nfc(&field)) else {
         let message = format!("there is no field {field:?} in {}", document.path);
         let fields: Vec<&str> = document.fields.keys().map(String::as_str).collect();
         let hint = format!("it has: {}", fields.join(", "));
         return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint).into());
     };
-    all_opened(document.unopened.get_key_value(&*composed(&field)).into_iter())?;
+    check_decrypted(document.unopened.get_key_value(&*to_nfc(&field)).into_iter())?;
     if is_sealed(found) && !console.wants_json() {
         let message = format!("{field} is a secret");
         let hint = format!("`peerage settings get {} {field} --reveal` shows it", document.path);
         return Err(ApiError::new(ErrorCode::Refused, message).hint(hint).into());
     }
-    match (console.wants_json(), console.shows_to_a_person()) {
+    match (console.wants_json(), console.stdout_is_terminal()) {
         (true, _) => console.json(found),
-        (false, true) => console.line(&printable(&bare(found))),
-        (false, false) => console.line(&bare(found)),
+        (false, true) => console.line(&printable(&unquoted(found))),
+        (false, false) => console.line(&unquoted(found)),
     }
 }
 
@@ -208,25 +211,30 @@ pub struct HistoryArgs {
     file: Option<PathBuf>,
 }
 
-pub(super) async fn history(args: HistoryArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn history(
+    args: HistoryArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let HistoryArgs { path, by, since, file } = args;
     if let Some(node) = by {
-        return deeds::list(ListDeeds { node, since, path }, client, console).await;
+        return audit::list(ListAuditEntries { node, since, path }, client, console).await;
     }
-    let asked = asked(file, client, console)?;
+    let asked = source_client(file, client, console)?;
     let entries = asked.call(&GetHistory { path: path.unwrap_or_default() }).await?;
     if console.wants_json() {
         return console.json(&entries);
     }
     let mut table = Table::new(&["STAMP", "AT", "WRITER", "ACTOR", "CURRENT", "CHANGE"]);
     for entry in &entries {
-        let mut said = change(&entry.set, &entry.unset, entry.removed);
+        let mut description = describe_change(&entry.set, &entry.unset, entry.removed);
         if let Some(until) = &entry.tried_until {
-            said = format!("{said} (tried until {until})");
+            description = format!("{description} (tried until {until})");
         }
         if !entry.left_out.is_empty() {
             let fields = entry.left_out.join(", ");
-            said = format!("{said} (and values of {fields}, which are no longer stored)");
+            description =
+                format!("{description} (and values of {fields}, which are no longer stored)");
         }
         table.row([
             entry.stamp.as_str(),
@@ -234,13 +242,13 @@ pub(super) async fn history(args: HistoryArgs, client: &Client, console: &mut Co
             &entry.writer,
             &entry.actor,
             if entry.current { "yes" } else { "no" },
-            said.trim_start(),
+            description.trim_start(),
         ]);
     }
     console.table(&table)
 }
 
-pub(super) async fn secrets(client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn secrets(client: &Client, console: &mut Console) -> CliResult {
     let exposed = client.call(&ListExposed {}).await?;
     if console.wants_json() {
         return console.json(&exposed);
@@ -254,22 +262,22 @@ pub(super) async fn secrets(client: &Client, console: &mut Console) -> Outcome {
         table.row([&one_line(path), field, &known_to]);
     }
     match exposed.len() {
-        0 => console.say("no former member knows a secret"),
+        0 => console.info("no former member knows a secret"),
         secrets => {
             console.table(&table)?;
-            console.say(format_args!(
+            console.info(format_args!(
                 "{} to rotate: change each where it is used, then here with `peerage settings set`",
                 count(secrets as u64, "secret")
             ));
-            if exposed.iter().any(|secret| secret.path.starts_with(OF_USERS)) {
-                console.say("`peerage user totp NAME` gives a user a new TOTP key");
+            if exposed.iter().any(|secret| secret.path.starts_with(USER_PATH_PREFIX)) {
+                console.info("`peerage user totp NAME` gives a user a new TOTP key");
             }
             if exposed.iter().any(|secret| secret.path == "ca") {
-                console.say("`peerage ca rotate`, and then --finish, gives the CA a new key");
+                console.info("`peerage ca rotate`, and then --finish, gives the CA a new key");
             }
             let keys = exposed.iter().filter(|secret| secret.field == "key");
             for name in keys.filter_map(|secret| secret.path.strip_prefix("acme/accounts/")) {
-                console.say(format_args!(
+                console.info(format_args!(
                     "`peerage acme account rollover {name}` gives that account a new key"
                 ));
             }
@@ -278,38 +286,38 @@ pub(super) async fn secrets(client: &Client, console: &mut Console) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn conflicts(client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn conflicts(client: &Client, console: &mut Console) -> CliResult {
     let conflicts = client.call(&ListConflicts {}).await?;
     if console.wants_json() {
         return console.json(&conflicts);
     }
     if conflicts.is_empty() {
-        console.say("no conflicts");
+        console.info("no conflicts");
         return Ok(());
     }
     for conflict in &conflicts {
         let Conflict { path, field, .. } = conflict;
         console.line(&one_line(&format!("{path} {field}")))?;
-        console.table(&sides(conflict))?;
+        console.table(&conflict_table(conflict))?;
     }
     let conflicts = count(conflicts.len() as u64, "conflict");
-    console.say(format_args!(
+    console.info(format_args!(
         "{conflicts}; to resolve one: peerage settings resolve PATH FIELD --take mine|theirs|VALUE"
     ));
     Ok(())
 }
 
-fn sides(Conflict { winner, losers, .. }: &Conflict) -> Table {
+fn conflict_table(Conflict { winner, losers, .. }: &Conflict) -> Table {
     let mut table = Table::default().indented(2);
-    table.row(edit("shows", winner, ""));
+    table.row(edit_row("shows", winner, ""));
     for LosingEdit { edit: lost, change: written } in losers {
-        let written = change(&written.set, &written.unset, written.removed);
-        table.row(edit("lost", lost, &format!("with: {written}")));
+        let written = describe_change(&written.set, &written.unset, written.removed);
+        table.row(edit_row("lost", lost, &format!("with: {written}")));
     }
     table
 }
 
-fn edit(role: &str, edit: &Edit, note: &str) -> [String; 5] {
+fn edit_row(role: &str, edit: &Edit, note: &str) -> [String; 5] {
     let shown = edit.value.as_ref().map_or("(unset)".to_owned(), value);
     let by = format!("by {} on {}", edit.actor, edit.writer);
     [role.to_owned(), shown, by, edit.at.clone(), note.to_owned()]
@@ -322,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_conflict_shows_both_edits_and_the_whole_change_that_lost() {
+    fn conflict_shows_both_edits_and_the_losing_change() {
         let edit = |stamp: &str, value: u32| {
             json!({"stamp": stamp, "value": value, "writer": "pve-1", "actor": "root",
                    "at": "2026-01-02T03:04:05Z"})
@@ -337,6 +345,6 @@ mod tests {
   shows  8  by root on pve-1  2026-01-02T03:04:05Z
   lost   9  by root on pve-1  2026-01-02T03:04:05Z  with: set size=9 tier=b
 ";
-        assert_eq!(sides(&conflict).to_string(), expected[1..]);
+        assert_eq!(conflict_table(&conflict).to_string(), expected[1..]);
     }
 }

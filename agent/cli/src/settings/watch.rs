@@ -4,8 +4,8 @@ use clap::Args;
 use peerage_api::events::{WatchSettings, WatchedChange};
 
 use super::super::follow::{GapArgs, follow};
-use super::super::text::{change, one_line};
-use super::{Client, Console, Outcome};
+use super::super::text::{describe_change, one_line};
+use super::{CliResult, Client, Console};
 
 /// Print changes as they happen.
 #[derive(Debug, Args)]
@@ -18,7 +18,7 @@ pub struct WatchArgs {
     gaps: GapArgs,
 }
 
-pub(super) async fn watch(args: WatchArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn watch(args: WatchArgs, client: &Client, console: &mut Console) -> CliResult {
     let from = |last_event_id| WatchSettings {
         prefix: args.prefix.clone(),
         last_event_id,
@@ -32,6 +32,6 @@ pub(super) async fn watch(args: WatchArgs, client: &Client, console: &mut Consol
 }
 
 fn line(item: &WatchedChange) -> String {
-    let done = change(&item.set, &item.unset, item.removed);
+    let done = describe_change(&item.set, &item.unset, item.removed);
     one_line(&format!("{}  {done}  (by {} on {})", item.path, item.actor, item.writer))
 }

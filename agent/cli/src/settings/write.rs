@@ -6,18 +6,18 @@ use std::str::FromStr;
 use std::{fs, mem};
 
 use clap::Args;
-use peerage_api::deeds::RevertDeeds;
-use peerage_api::going_back::RevertSettings;
+use peerage_api::audit::RevertNodeChanges;
+use peerage_api::commit_confirm::ConfirmTrial;
+use peerage_api::rollback::RevertSettings;
 use peerage_api::schema::ListSections;
 use peerage_api::settings::{
     GetDocument, RemoveDocument, Revert, SetFields, SettleConflict, WriteOutcome,
 };
-use peerage_api::trial::ConfirmTrial;
-use peerage_api::{ApiError, ErrorCode, Operation, Since, Span, Whole, is_sealed, values};
+use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Since, Span, is_sealed, values};
 use serde_json::Value;
 
 use super::super::completion::{assignments, fields, nodes, paths};
-use super::{Client, Console, Outcome, Stop, WaitArgs, deeds, going_back, lag, reached};
+use super::{CliError, CliResult, Client, Console, WaitArgs, audit, check_wait, lag, rollback};
 
 /// Set fields of a document.
 #[derive(Debug, Args)]
@@ -47,27 +47,27 @@ pub struct SetArgs {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Assignment {
     field: String,
-    given: Given,
+    given: AssignmentSource,
 }
 
 /// The source of an assignment's value.
 #[derive(Debug, Clone, PartialEq)]
-enum Given {
+enum AssignmentSource {
     /// The argument itself.
-    Typed(Value),
+    Literal(Value),
     /// The contents of this file.
     File(PathBuf),
     /// The contents of stdin.
     Stdin,
 }
 
-impl Given {
+impl AssignmentSource {
     /// Reads the value. With a `prompt`, the user types it on one line, without echo.
-    fn value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, Stop> {
+    fn value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, CliError> {
         match self {
-            Self::Typed(value) => Ok(value),
+            Self::Literal(value) => Ok(value),
             Self::Stdin => match prompt {
-                Some(field) => asked(field, console).map(Value::String),
+                Some(field) => prompt_secret(field, console).map(Value::String),
                 None => Ok(Value::String(console.read_all()?)),
             },
             // Keep the contents byte for byte, since a program reads them back later.
@@ -83,8 +83,8 @@ impl Given {
 }
 
 /// Prompts for a single-line secret.
-fn asked(field: &str, console: &mut Console) -> Result<String, Stop> {
-    let typed = console.secret(field)?.unwrap_or_default();
+fn prompt_secret(field: &str, console: &mut Console) -> Result<String, CliError> {
+    let typed = console.prompt_secret(field)?.unwrap_or_default();
     if ["", "{"].contains(&typed.trim()) || typed.starts_with("-----BEGIN") {
         let error = ApiError::new(
             ErrorCode::BadRequest,
@@ -104,16 +104,18 @@ impl FromStr for Assignment {
             return Err("there is no field before the =".to_owned());
         }
         let given = match value.strip_prefix('@') {
-            Some(file) if !file.is_empty() => Given::File(file.into()),
-            _ if value == "-" => Given::Stdin,
-            _ => Given::Typed(values::typed(value).map_err(|error| error.to_string())?),
+            Some(file) if !file.is_empty() => AssignmentSource::File(file.into()),
+            _ if value == "-" => AssignmentSource::Stdin,
+            _ => AssignmentSource::Literal(
+                values::parse_cli_value(value).map_err(|error| error.to_string())?,
+            ),
         };
         Ok(Self { field: field.to_owned(), given })
     }
 }
 
-pub(super) async fn set(args: SetArgs, client: &Client, console: &mut Console) -> Outcome {
-    let set = given(&args.path, args.fields, args.secret, client, console).await?;
+pub(super) async fn set(args: SetArgs, client: &Client, console: &mut Console) -> CliResult {
+    let set = read_assignments(&args.path, args.fields, args.secret, client, console).await?;
     let request = SetFields {
         path: args.path,
         set,
@@ -148,10 +150,10 @@ pub struct TryArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn try_out(args: TryArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn try_fields(args: TryArgs, client: &Client, console: &mut Console) -> CliResult {
     let TryArgs { path, fields, unset, secret, lasts, wait } = args;
     let WaitArgs { wait, timeout } = wait;
-    let set = given(&path, fields, secret, client, console).await?;
+    let set = read_assignments(&path, fields, secret, client, console).await?;
     let request = SetFields {
         path: path.clone(),
         set,
@@ -162,16 +164,16 @@ pub(super) async fn try_out(args: TryArgs, client: &Client, console: &mut Consol
         secret,
         ..SetFields::default()
     };
-    let outcome = written(&request, client, console).await?;
+    let outcome = write_and_print(&request, client, console).await?;
     if outcome.changed {
         // Print this before checking the wait: a trial that cuts nodes off fails the wait, and the
         // user must still learn that it will be reverted.
-        console.say(format_args!(
+        console.info(format_args!(
             "all nodes revert automatically in {lasts}, unless you run: peerage settings confirm \
              {path}"
         ));
     }
-    reached(&outcome.path, &outcome.wait)
+    check_wait(&outcome.path, &outcome.wait)
 }
 
 /// Keep the trial changes of a document.
@@ -184,30 +186,37 @@ pub struct ConfirmArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn confirm(args: ConfirmArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn confirm(
+    args: ConfirmArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let ConfirmArgs { path, wait: WaitArgs { wait, timeout } } = args;
     write(&ConfirmTrial { path, wait, timeout: Some(timeout), if_match: None }, client, console)
         .await
 }
 
 /// Reads the value of each assignment from its argument, file or stdin.
-pub(crate) async fn given(
+pub(crate) async fn read_assignments(
     path: &str,
     fields: Vec<Assignment>,
     are_secret: bool,
     client: &Client,
     console: &mut Console,
-) -> Result<BTreeMap<String, Value>, Stop> {
+) -> Result<BTreeMap<String, Value>, CliError> {
     let mut set = BTreeMap::new();
     let mut stdin_is_read = false;
     let secrets = secret_fields(path, client).await;
     for Assignment { field, given } in fields {
         let is_secret = are_secret || secrets.contains(&field);
-        if is_secret && matches!(given, Given::Typed(_)) {
+        if is_secret && matches!(given, AssignmentSource::Literal(_)) {
             warn_of_secret(&field, console);
         }
-        let prompt = (is_secret && console.can_ask()).then_some(field.as_str());
-        if given == Given::Stdin && prompt.is_none() && mem::replace(&mut stdin_is_read, true) {
+        let prompt = (is_secret && console.can_prompt()).then_some(field.as_str());
+        if given == AssignmentSource::Stdin
+            && prompt.is_none()
+            && mem::replace(&mut stdin_is_read, true)
+        {
             let message = "stdin can be the value of one field only";
             return Err(ApiError::new(ErrorCode::BadRequest, message).into());
         }
@@ -264,7 +273,7 @@ pub struct UnsetArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn unset(args: UnsetArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn unset(args: UnsetArgs, client: &Client, console: &mut Console) -> CliResult {
     let UnsetArgs { path, fields, force, if_match, wait: WaitArgs { wait, timeout } } = args;
     let timeout = Some(timeout);
     if fields.is_empty() {
@@ -304,16 +313,17 @@ pub struct RevertArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn revert(args: RevertArgs, client: &Client, console: &mut Console) -> Outcome {
+pub(super) async fn revert(args: RevertArgs, client: &Client, console: &mut Console) -> CliResult {
     let RevertArgs { path, stamp, all: _, at, by, since, dry_run, wait } = args;
     let WaitArgs { wait, timeout } = wait;
     if let Some(at) = at {
         let request = RevertSettings { at, path, dry_run, wait, timeout: Some(timeout) };
-        return going_back::go_back(&request, client, console).await;
+        return rollback::roll_back(&request, client, console).await;
     }
     if let (Some(node), Some(since)) = (by, since) {
-        let request = RevertDeeds { node, since, path, dry_run, wait, timeout: Some(timeout) };
-        return deeds::take_back(&request, client, console).await;
+        let request =
+            RevertNodeChanges { node, since, path, dry_run, wait, timeout: Some(timeout) };
+        return audit::revert_node(&request, client, console).await;
     }
     let (path, stamp) = (path.unwrap_or_default(), stamp.unwrap_or_default());
     let request = Revert { path, stamp, if_match: None, wait, timeout: Some(timeout) };
@@ -322,7 +332,7 @@ pub(super) async fn revert(args: RevertArgs, client: &Client, console: &mut Cons
 
 /// Resolve a conflict.
 #[derive(Debug, Args)]
-pub struct SettleArgs {
+pub struct ResolveArgs {
     /// The document
     #[arg(add = paths())]
     path: String,
@@ -340,17 +350,22 @@ pub struct SettleArgs {
     wait: WaitArgs,
 }
 
-pub(super) async fn settle(args: SettleArgs, client: &Client, console: &mut Console) -> Outcome {
-    let SettleArgs { path, field, take, stamp, wait: WaitArgs { wait, timeout } } = args;
+pub(super) async fn resolve(
+    args: ResolveArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let ResolveArgs { path, field, take, stamp, wait: WaitArgs { wait, timeout } } = args;
     let (take, value) = match take {
         Some(side) if ["mine", "theirs"].contains(&side.as_str()) => (Some(side), None),
         Some(value) => {
             if secret_fields(&path, client).await.contains(&field) {
                 warn_of_secret(&field, console);
             }
-            let value = values::typed(&value);
-            let wrong =
-                |error: values::TypedError| ApiError::new(ErrorCode::BadRequest, error.to_string());
+            let value = values::parse_cli_value(&value);
+            let wrong = |error: values::CliValueError| {
+                ApiError::new(ErrorCode::BadRequest, error.to_string())
+            };
             (None, Some(value.map_err(wrong)?))
         }
         None => (stamp, None),
@@ -359,28 +374,28 @@ pub(super) async fn settle(args: SettleArgs, client: &Client, console: &mut Cons
     write(&request, client, console).await
 }
 
-async fn write<O>(request: &O, client: &Client, console: &mut Console) -> Outcome
+async fn write<O>(request: &O, client: &Client, console: &mut Console) -> CliResult
 where
-    O: Operation<Answer = Whole<WriteOutcome>>,
+    O: Operation<Answer = JsonResponse<WriteOutcome>>,
 {
-    let outcome = written(request, client, console).await?;
-    reached(&outcome.path, &outcome.wait)
+    let outcome = write_and_print(request, client, console).await?;
+    check_wait(&outcome.path, &outcome.wait)
 }
 
 /// Sends a write and prints its outcome.
-async fn written<O>(
+async fn write_and_print<O>(
     request: &O,
     client: &Client,
     console: &mut Console,
-) -> Result<WriteOutcome, Stop>
+) -> Result<WriteOutcome, CliError>
 where
-    O: Operation<Answer = Whole<WriteOutcome>>,
+    O: Operation<Answer = JsonResponse<WriteOutcome>>,
 {
-    let outcome = lag::attend(client.call(request), client, console).await?;
+    let outcome = lag::with_replication_progress(client.call(request), client, console).await?;
     if console.wants_json() {
         console.json(&outcome)?;
     } else {
-        console.say(told(&outcome));
+        console.info(describe_write(&outcome));
     }
     if outcome.changed {
         super::approve::warn_if_pending(&outcome.path, client, console).await;
@@ -389,7 +404,7 @@ where
 }
 
 /// Describes the outcome of a write.
-pub(super) fn told(outcome: &WriteOutcome) -> String {
+pub(super) fn describe_write(outcome: &WriteOutcome) -> String {
     let WriteOutcome { path, wait, .. } = outcome;
     match (outcome.changed, wait.of) {
         (false, _) => format!("{path}: nothing to change"),
@@ -405,7 +420,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_json_where_it_reads_as_json_and_prints_back() {
+    fn value_is_json_only_if_it_round_trips() {
         let given = |text: &str| text.parse::<Assignment>().unwrap().given;
         for (text, value) in [
             ("a=1", json!(1)),
@@ -420,10 +435,10 @@ mod tests {
             ("a=\"@x\"", json!("@x")),
             ("a=\"-\"", json!("-")),
         ] {
-            assert_eq!(given(text), Given::Typed(value), "{text}");
+            assert_eq!(given(text), AssignmentSource::Literal(value), "{text}");
         }
-        assert_eq!(given("a=@/b"), Given::File("/b".into()));
-        assert_eq!(given("a=-"), Given::Stdin);
+        assert_eq!(given("a=@/b"), AssignmentSource::File("/b".into()));
+        assert_eq!(given("a=-"), AssignmentSource::Stdin);
         for wrong in ["a", "=a", "a={\"b\":1,}", "a=[1.10]"] {
             assert!(wrong.parse::<Assignment>().is_err(), "{wrong}");
         }

@@ -6,34 +6,34 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use futures_util::future::join_all;
-use peerage_model::hands::{DnsChange, Request};
+use peerage_model::helper::{DnsChange, Request};
 
-use super::{Host, assert_refused};
+use super::{TestHelper, assert_refused};
 
 const HOOK: &str = "[dns.own]\nvariables = ['KEY']\nrun = ['sh', '~/hook']\n";
 
 #[tokio::test]
-async fn the_agent_gets_the_port_if_root_allows_it_and_it_is_free() {
-    let host = Host::listing("");
-    assert_refused(host.hands.listen().await, "[http-01]");
+async fn http01_port_is_passed_if_allowed_and_free() {
+    let host = TestHelper::with_allowlist("");
+    assert_refused(host.client.listen().await, "[http-01]");
     host.write("hands.toml", "[http-01]\nlisten = '[::]:0'");
-    let listener = host.hands.listen().await.unwrap();
+    let listener = host.client.listen().await.unwrap();
     let port = listener.local_addr().unwrap().port();
     assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
     host.write("hands.toml", &format!("[http-01]\nlisten = '[::]:{port}'"));
-    assert_refused(host.hands.listen().await, "webroot or proxy");
+    assert_refused(host.client.listen().await, "webroot or proxy");
 }
 
 #[tokio::test]
-async fn a_listed_webroot_takes_answers_and_nothing_else() {
-    let host = Host::listing("[webroot]\nfolders = ['~/www', '~/linked']");
+async fn allowed_webroot_accepts_only_challenge_responses() {
+    let host = TestHelper::with_allowlist("[webroot]\nfolders = ['~/www', '~/linked']");
     host.write("www/index.html", "");
     host.write("linked/index.html", "");
     symlink("../www/.well-known", host.path("linked/.well-known")).unwrap();
     let ask = async |root: &str, token: &str, text: Option<&str>| {
         let (root, token, text) = (host.path(root), token.into(), text.map(Into::into));
-        host.hands.ask(&Request::Webroot { root, token, text }).await
+        host.client.request(&Request::Webroot { root, token, text }).await
     };
     assert_eq!(ask("www", "t", None).await, Ok(false));
     assert_eq!(ask("www", "t", Some("t.k")).await, Ok(true));
@@ -49,7 +49,7 @@ async fn a_listed_webroot_takes_answers_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn each_style_calls_its_hook_as_its_own_client_does() {
+async fn each_hook_style_uses_its_clients_arguments() {
     for (style, add, remove, rest) in [
         ("'peerage'", "add", "remove", "_acme-challenge.alias.example v"),
         ("'lego'", "present", "cleanup", "_acme-challenge.alias.example. v"),
@@ -57,7 +57,7 @@ async fn each_style_calls_its_hook_as_its_own_client_does() {
         ("'dehydrated'", "deploy_challenge", "clean_challenge", "alias.example t v"),
         ("'mod_md'", "setup", "teardown", "alias.example v"),
     ] {
-        let host = Host::listing(&format!("{HOOK}style = {style}"));
+        let host = TestHelper::with_allowlist(&format!("{HOOK}style = {style}"));
         host.write("hook", "echo \"$*\" $CERTBOT_DOMAIN $CERTBOT_VALIDATION $KEY >>~/calls");
         host.add_and_remove().await;
         assert_eq!(host.read("calls"), format!("{add} {rest} hunter2\n{remove} {rest} hunter2\n"));
@@ -65,9 +65,9 @@ async fn each_style_calls_its_hook_as_its_own_client_does() {
 }
 
 #[tokio::test]
-async fn a_provider_of_acme_sh_has_its_library_and_saves_no_credentials() {
+async fn acme_sh_provider_has_its_library_and_saves_no_credentials() {
     let list = "[dns.own]\nstyle = 'acme.sh'\nrun = ['~/dns_xx.sh']\nlibrary = '~/acme.sh'\nvariables = ['KEY']";
-    let host = Host::listing(list);
+    let host = TestHelper::with_allowlist(list);
     host.write(
         "acme.sh",
         "_post() { echo $* >>~/calls; }; _saveaccountconf() { _post saved; }; \"$@\"",
@@ -78,52 +78,52 @@ async fn a_provider_of_acme_sh_has_its_library_and_saves_no_credentials() {
          dns_xx_rm() { _post rm $*; printf %s $HOME >~/home; }",
     );
     host.add_and_remove().await;
-    let fqdn = change().fqdn;
+    let fqdn = dns_change().fqdn;
     assert_eq!(host.read("calls"), format!("add {fqdn} v hunter2\nrm {fqdn} v\n"));
     assert!(!Path::new(&host.read("home")).exists());
 }
 
 #[tokio::test]
-async fn a_hook_gets_only_what_root_lists_and_tells_no_secret() {
-    let host = Host::listing(HOOK);
+async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
+    let host = TestHelper::with_allowlist(HOOK);
     host.write("hook", "echo denied $KEY; exit 1");
     let unlisted = [("BASH_ENV".to_owned(), "hunter2".to_owned())].into();
-    for (change, words) in [
-        (DnsChange { hook: "other".into(), ..change() }, "[dns.other]"),
-        (DnsChange { environment: unlisted, ..change() }, "no variable BASH_ENV"),
-        (DnsChange { fqdn: "$(id)".into(), ..change() }, "only domains"),
-        (DnsChange { environment: [].into(), ..change() }, "denied"),
-        (change(), "output is hidden"),
+    for (change, expected) in [
+        (DnsChange { hook: "other".into(), ..dns_change() }, "[dns.other]"),
+        (DnsChange { environment: unlisted, ..dns_change() }, "no variable BASH_ENV"),
+        (DnsChange { fqdn: "$(id)".into(), ..dns_change() }, "only domains"),
+        (DnsChange { environment: [].into(), ..dns_change() }, "denied"),
+        (dns_change(), "output is hidden"),
     ] {
-        assert_refused(host.dns(change).await, words);
+        assert_refused(host.dns(change).await, expected);
     }
-    for (list, words) in [
+    for (list, expected) in [
         (HOOK.replace("KEY", "LD_PRELOAD"), "no variable that settings may set"),
         (format!("{HOOK}cleanup = ['true']"), "only the style certbot"),
         (format!("{HOOK}style = 'certbot'\ncleanup = []"), "names no program"),
         (format!("{HOOK}style = 'acme.sh'"), "one file of dnsapi"),
     ] {
         host.write("hands.toml", &list);
-        assert_refused(host.dns(change()).await, words);
+        assert_refused(host.dns(dns_change()).await, expected);
     }
 }
 
 #[tokio::test]
-async fn a_hook_that_hangs_is_killed() {
-    let host = Host::listing(&format!("{HOOK}timeout = 2"));
+async fn hung_hook_is_killed() {
+    let host = TestHelper::with_allowlist(&format!("{HOOK}timeout = 2"));
     host.write("hook", "printf %s $$ >~/pid; sleep 600");
-    assert_refused(host.dns(change()).await, "took longer than 2 s");
+    assert_refused(host.dns(dns_change()).await, "took longer than 2 s");
     assert!(!Path::new("/proc").join(host.read("pid")).exists());
 }
 
 #[tokio::test]
 async fn calls_of_one_hook_never_overlap() {
-    let host = Host::listing(HOOK);
+    let host = TestHelper::with_allowlist(HOOK);
     host.write("hook", "mkdir ~/alone && rmdir ~/alone");
-    assert_eq!(join_all((0..32).map(|_| host.dns(change()))).await, vec![Ok(true); 32]);
+    assert_eq!(join_all((0..32).map(|_| host.dns(dns_change()))).await, vec![Ok(true); 32]);
 }
 
-fn change() -> DnsChange {
+fn dns_change() -> DnsChange {
     DnsChange {
         hook: "own".into(),
         is_added: true,
@@ -135,14 +135,14 @@ fn change() -> DnsChange {
     }
 }
 
-impl Host {
+impl TestHelper {
     async fn dns(&self, change: DnsChange) -> Result<bool, String> {
-        self.hands.ask(&Request::Dns(change)).await
+        self.client.request(&Request::Dns(change)).await
     }
 
     async fn add_and_remove(&self) {
         for is_added in [true, false] {
-            assert_eq!(self.dns(DnsChange { is_added, ..change() }).await, Ok(true));
+            assert_eq!(self.dns(DnsChange { is_added, ..dns_change() }).await, Ok(true));
         }
     }
 }

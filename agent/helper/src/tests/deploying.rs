@@ -4,15 +4,15 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use futures_util::future::join_all;
-use peerage_model::hands::{CertFiles, Request};
+use peerage_model::helper::{CertFiles, Request};
 
-use super::{Host, assert_refused};
+use super::{TestHelper, assert_refused};
 
 const LIST: &str = "[[folder]]\npath = '~/'\nsecrets = true\n[[folder]]\npath = '~/open'";
 
 #[tokio::test]
-async fn a_certificate_becomes_five_files_once_and_the_one_before_it_stays() {
-    let host = Host::listing(LIST);
+async fn deploy_writes_five_files_once_and_keeps_previous_version() {
+    let host = TestHelper::with_allowlist(LIST);
     let (leaf, issuer) = (host.cert("0a"), host.cert("ff").chain);
     let cert = CertFiles { chain: format!("{}\n{issuer}", leaf.chain), ..leaf.clone() };
     assert_eq!(host.deploy(&cert).await, Ok(true));
@@ -34,8 +34,8 @@ async fn a_certificate_becomes_five_files_once_and_the_one_before_it_stays() {
 }
 
 #[tokio::test]
-async fn files_that_were_tampered_with_are_replaced_and_not_kept() {
-    let host = Host::listing(LIST);
+async fn tampered_files_are_replaced_and_not_kept() {
+    let host = TestHelper::with_allowlist(LIST);
     let (cert, key) = (host.cert("0b"), "web/current/privkey.pem");
     host.deploy(&host.cert("0a")).await.unwrap();
     host.deploy(&cert).await.unwrap();
@@ -58,8 +58,8 @@ async fn files_that_were_tampered_with_are_replaced_and_not_kept() {
 }
 
 #[tokio::test]
-async fn what_a_killed_process_left_is_cleared_and_files_of_others_stay() {
-    let host = Host::listing(LIST);
+async fn deploy_cleans_up_after_a_kill_and_keeps_foreign_files() {
+    let host = TestHelper::with_allowlist(LIST);
     host.deploy(&host.cert("0a")).await.unwrap();
     for left in [".peerage-new/privkey.pem", "peerage-2-0b/privkey.pem", "peerage-0-09/notes"] {
         host.write(&format!("web/{left}"), "left");
@@ -70,8 +70,8 @@ async fn what_a_killed_process_left_is_cleared_and_files_of_others_stay() {
 }
 
 #[tokio::test]
-async fn a_foreign_folder_or_link_is_moved_aside_only_with_adopt() {
-    let host = Host::listing(LIST);
+async fn foreign_current_is_moved_aside_only_with_adopt() {
+    let host = TestHelper::with_allowlist(LIST);
     let cert = host.cert("0a");
     host.write("web/current/privkey.pem", "theirs");
     for aside in ["current.before-peerage-1", "current.before-peerage-2"] {
@@ -85,13 +85,13 @@ async fn a_foreign_folder_or_link_is_moved_aside_only_with_adopt() {
 }
 
 #[tokio::test]
-async fn an_unfit_request_leaves_the_certificate_in_force() {
-    let host = Host::listing(LIST);
+async fn invalid_request_leaves_the_current_certificate() {
+    let host = TestHelper::with_allowlist(LIST);
     host.deploy(&host.cert("0a")).await.unwrap();
     symlink("web", host.path("link")).unwrap();
     let new = host.cert("0b");
     let at = |folder| CertFiles { folder: host.path(folder), ..new.clone() };
-    for (cert, words) in [
+    for (cert, expected) in [
         (at("/elsewhere"), "allows no file"),
         (at("open"), "allows no secrets"),
         (at("web/../open"), "no plain path"),
@@ -103,20 +103,20 @@ async fn an_unfit_request_leaves_the_certificate_in_force() {
         (CertFiles { key: "hunter2".into(), ..new.clone() }, "not valid PEM"),
         (CertFiles { chain: new.chain.clone() + &new.key, ..new.clone() }, "holds a private key"),
     ] {
-        assert_refused(host.deploy(&cert).await, words);
+        assert_refused(host.deploy(&cert).await, expected);
         assert_eq!(host.names("web"), ["current", "peerage-1-0a"]);
     }
 }
 
 #[tokio::test]
-async fn thirty_two_requests_at_once_take_turns() {
-    let host = Host::listing(LIST);
+async fn concurrent_deploys_are_serialized() {
+    let host = TestHelper::with_allowlist(LIST);
     let certs: Vec<_> = (0..32).map(|serial| host.cert(&format!("{serial:02x}"))).collect();
     assert_eq!(join_all(certs.iter().map(|cert| host.deploy(cert))).await, vec![Ok(true); 32]);
     assert_eq!(host.names("web").len(), 3);
 }
 
-impl Host {
+impl TestHelper {
     fn cert(&self, serial: &str) -> CertFiles {
         let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
         CertFiles {
@@ -130,6 +130,6 @@ impl Host {
     }
 
     async fn deploy(&self, cert: &CertFiles) -> Result<bool, String> {
-        self.hands.ask(&Request::Deploy(cert.clone())).await
+        self.client.request(&Request::Deploy(cert.clone())).await
     }
 }

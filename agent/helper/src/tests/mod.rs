@@ -10,26 +10,26 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 
-use super::Hands;
-use super::serving::Work;
+use super::HelperClient;
+use super::server::HelperServer;
 
 /// A helper with its own temporary directory. It stops with the test's runtime.
-struct Host {
+struct TestHelper {
     folder: TempDir,
-    hands: Hands,
+    client: HelperClient,
 }
 
-impl Host {
-    fn listing(list: &str) -> Self {
+impl TestHelper {
+    fn with_allowlist(list: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();
-        let host = Self { folder, hands: Hands::at(socket) };
+        let host = Self { folder, client: HelperClient::at(socket) };
         host.write("hands.toml", list);
-        let work = Work::listed_in(host.path("hands.toml"));
+        let work = HelperServer::new(host.path("hands.toml"));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(work.clone().answer(stream));
+                tokio::spawn(work.clone().handle_connection(stream));
             }
         });
         host
@@ -65,7 +65,7 @@ impl Host {
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, String>, words: &str) {
+fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, String>, expected: &str) {
     let why = outcome.unwrap_err();
-    assert!(why.contains(words) && !why.contains("hunter2") && !why.contains("BEGIN"), "{why}");
+    assert!(why.contains(expected) && !why.contains("hunter2") && !why.contains("BEGIN"), "{why}");
 }

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pages_are_beside_the_mesh_unless_said_otherwise() {
+    fn web_ui_defaults_to_the_port_after_the_mesh() {
         let at = |web: &str, listen: Listen, mesh: &str| {
             let address = web.parse::<WebListen>().unwrap().address(listen, mesh.parse().unwrap());
             address.map(|address| address.to_string())

@@ -11,7 +11,7 @@ const OFF: &str = "off";
 
 /// Parses the socket path of each listed engine. `None` means that the engine is disabled.
 pub(super) fn read(value: Option<Value>) -> Result<BTreeMap<Engine, Option<PathBuf>>, String> {
-    let place = |(name, value): (String, Value)| {
+    let parse_entry = |(name, value): (String, Value)| {
         let engine: Engine = name.parse()?;
         match value.as_str() {
             Some(OFF) => Ok((engine, None)),
@@ -24,7 +24,7 @@ pub(super) fn read(value: Option<Value>) -> Result<BTreeMap<Engine, Option<PathB
     };
     match value {
         None => Ok(BTreeMap::new()),
-        Some(Value::Dict(_, table)) => table.into_iter().map(place).collect(),
+        Some(Value::Dict(_, table)) => table.into_iter().map(parse_entry).collect(),
         Some(value) if value.as_str() == Some(OFF) => {
             Ok(Engine::ALL.map(|engine| (engine, None)).into())
         }

@@ -10,7 +10,8 @@ use figment::{Metadata, Profile, Provider};
 use peerage_types::text;
 
 use super::{
-    ConfigError, Environment, FILE, FILE_VARIABLE, Flags, HANDS, KEYS, Listen, SOCKET, WebListen,
+    ConfigError, Environment, FILE, FILE_VARIABLE, Flags, HELPER_SOCKET, KEYS, Listen, SOCKET,
+    WebListen,
 };
 
 /// Prefix of our environment variables.
@@ -44,7 +45,7 @@ pub(super) fn defaults() -> Layer {
         ("log", "info"),
         ("group", "peerage"),
         ("web", WebListen::DEFAULT),
-        ("hands", HANDS),
+        ("hands", HELPER_SOCKET),
         ("connections", "48"),
     ];
     let mut values: Dict =
@@ -72,7 +73,7 @@ pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
     let source = path.display().to_string();
     let unreadable = |error| ConfigError::Unreadable { file: path.to_owned(), source: error };
     let text = fs::read(path).and_then(|bytes| {
-        text::decoded(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        text::decode_text(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     });
     let text = text.map_err(unreadable)?;
     let mut profiles = Toml::string(&text).data().map_err(|error| ConfigError::Malformed {
@@ -88,12 +89,12 @@ pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
 
 /// Returns the variables that have our prefix but match no key. They may be misspelt, or set by an
 /// orchestrator for a service called peerage (`PEERAGE_PORT_4747_UDP`).
-pub(super) fn strange(environment: &Environment) -> Vec<String> {
-    let is_strange = |variable: &&String| {
+pub(super) fn unknown_variables(environment: &Environment) -> Vec<String> {
+    let is_unknown = |variable: &&String| {
         let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(str::to_ascii_lowercase);
         *variable != FILE_VARIABLE && key.is_some_and(|key| !KEYS.contains(&key.as_str()))
     };
-    environment.keys().filter(is_strange).cloned().collect()
+    environment.keys().filter(is_unknown).cloned().collect()
 }
 
 /// Returns one layer per variable, so that an error can name the variable. Skips empty and unknown

@@ -5,7 +5,7 @@
 //! both, because later layers win.
 
 use figment::Figment;
-use peerage_types::links::{Link, LinkError, Priority, in_order};
+use peerage_types::links::{Link, LinkError, Priority, validate_and_sort};
 use serde::Deserialize;
 
 use super::{ConfigError, source_of};
@@ -20,7 +20,7 @@ pub(super) struct RawLink {
 }
 
 impl RawLink {
-    fn link(self) -> Result<Link, LinkError> {
+    fn into_link(self) -> Result<Link, LinkError> {
         let priority = match self.priority {
             None => Priority::default(),
             Some(number) => u64::try_from(number)
@@ -31,8 +31,8 @@ impl RawLink {
     }
 
     /// Formats the link for display. Returns `None` if it is invalid.
-    pub(super) fn shown(self) -> Option<String> {
-        self.link().ok().map(|link| link.to_string())
+    pub(super) fn into_display_string(self) -> Option<String> {
+        self.into_link().ok().map(|link| link.to_string())
     }
 }
 
@@ -49,19 +49,19 @@ pub(super) fn read(
         (true, false) => (
             "link",
             of_tables,
-            tables.into_iter().map(RawLink::link).collect::<Result<Vec<_>, _>>(),
+            tables.into_iter().map(RawLink::into_link).collect::<Result<Vec<_>, _>>(),
         ),
         // Only the file has tables, so an `advertise` of another source is of a later layer and
         // wins.
         (false, _) => {
             let link = |(index, text): (usize, &String)| {
-                let priority = Priority::of_place(index);
+                let priority = Priority::from_index(index);
                 Ok(Link { address: text.parse()?, priority, name: None })
             };
             ("advertise", of_list, advertise.iter().enumerate().map(link).collect())
         }
     };
-    match links.and_then(in_order) {
+    match links.and_then(validate_and_sort) {
         Ok(links) => Ok(Some((links, source))),
         Err(error) => Err(ConfigError::Invalid {
             key: key.to_owned(),

@@ -22,7 +22,7 @@ use links::RawLink;
 use peerage_api::SOCKET_PATH_BYTES_MAX;
 use peerage_cluster::roster::{NameError, NodeName};
 use peerage_model::guests::Engine;
-use peerage_swim::overlay::{KEPT_MAX, KEPT_MIN};
+use peerage_swim::overlay::{ACTIVE_VIEW_MAX, ACTIVE_VIEW_MIN};
 use peerage_types::links::Link;
 use serde::Deserialize;
 use tower_http::csrf::CsrfLayer;
@@ -40,7 +40,7 @@ pub const SOCKET: &str = "/run/peerage/peerage.sock";
 
 /// The default socket of the privileged helper. Only root can write to its directory, so it cannot
 /// be redirected.
-const HANDS: &str = "/run/peerage-hands.sock";
+const HELPER_SOCKET: &str = "/run/peerage-hands.sock";
 
 /// All keys, in the order in which they are shown.
 const KEYS: [&str; 23] = [
@@ -73,7 +73,7 @@ const KEYS: [&str; 23] = [
 pub const FLAGS: [&str; 3] = ["replace", "web_metrics_open", "mirror_secrets"];
 
 /// Maximum number of unknown environment variables named in a warning.
-const STRANGE_TOLD: usize = 8;
+const UNKNOWN_VARIABLES_LISTED_MAX: usize = 8;
 
 /// The placeholder for Join Information when the configuration is displayed.
 const HIDDEN: &str = "(given, not shown)";
@@ -114,9 +114,9 @@ pub struct Config {
     /// are detected automatically.
     pub guests: BTreeMap<Engine, Option<PathBuf>>,
     /// Each key with its value and layer, for display.
-    shown: Vec<Shown>,
+    entries: Vec<ConfigEntry>,
     /// Environment variables with our prefix that match no key.
-    strange: Vec<String>,
+    unknown_variables: Vec<String>,
 }
 
 /// The HTTPS settings of the web UI and API.
@@ -189,7 +189,7 @@ pub struct Flags {
 
 /// A configuration value, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shown {
+pub struct ConfigEntry {
     /// Its key.
     pub key: &'static str,
     /// The value as strings, one per list item. Secrets are hidden.
@@ -292,11 +292,14 @@ impl Config {
         {
             figment = figment.merge(layer);
         }
-        Ok(Self { strange: layers::strange(environment), ..Self::parse(&figment)? })
+        Ok(Self {
+            unknown_variables: layers::unknown_variables(environment),
+            ..Self::parse(&figment)?
+        })
     }
 
     fn parse(figment: &Figment) -> Result<Self, ConfigError> {
-        let raw: Raw = figment.extract().map_err(invalid)?;
+        let raw: UnvalidatedConfig = figment.extract().map_err(to_config_error)?;
         let wrong = |key: &str, message: String| ConfigError::Invalid {
             key: key.to_owned(),
             source_name: source_of(figment, key),
@@ -374,19 +377,19 @@ impl Config {
             mirror: raw.mirror.map(|folder| MirrorConfig { folder, secrets }),
             credentials: raw.credentials,
             hands: raw.hands,
-            connections: connections(&raw.connections)
+            connections: parse_connections(&raw.connections)
                 .map_err(|message| wrong("connections", message))?,
             guests: guests::read(raw.guests).map_err(|message| wrong("guests", message))?,
-            shown: shown(figment),
-            strange: Vec::new(),
+            entries: display_entries(figment),
+            unknown_variables: Vec::new(),
         })
     }
 
     /// Returns the log message for a reload from `self` to `new`. Only the log level applies
     /// immediately; other changes need a restart.
-    pub fn told_of(&self, new: &Self) -> String {
+    pub fn reload_message(&self, new: &Self) -> String {
         let value = |config: &Self, key: &str| {
-            config.shown.iter().find(|shown| shown.key == key).map(|shown| shown.value.clone())
+            config.entries.iter().find(|shown| shown.key == key).map(|shown| shown.value.clone())
         };
         // The shown values hide the token, so changed tokens are compared here.
         let secret = |key: &str| match (&self.join, &new.join) {
@@ -413,7 +416,9 @@ impl Config {
     /// Returns a warning about environment variables with our prefix that match no key, if there
     /// are any.
     pub fn warning(&self) -> Option<String> {
-        let (named, more) = self.strange.split_at(self.strange.len().min(STRANGE_TOLD));
+        let (named, more) = self
+            .unknown_variables
+            .split_at(self.unknown_variables.len().min(UNKNOWN_VARIABLES_LISTED_MAX));
         let first = named.first()?;
         let names = named.join(", ");
         let more =
@@ -425,8 +430,8 @@ impl Config {
     }
 
     /// Returns each key with its value and source, in a fixed order.
-    pub fn shown(&self) -> &[Shown] {
-        &self.shown
+    pub fn entries(&self) -> &[ConfigEntry] {
+        &self.entries
     }
 }
 
@@ -466,7 +471,7 @@ fn named_file(environment: &Environment) -> Option<&String> {
 /// The merged values, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Raw {
+struct UnvalidatedConfig {
     data_dir: PathBuf,
     socket: PathBuf,
     listen: String,
@@ -496,10 +501,12 @@ struct Raw {
 }
 
 /// Parses the connection limit, which is a string if it comes from the environment.
-fn connections(value: &Value) -> Result<usize, String> {
+fn parse_connections(value: &Value) -> Result<usize, String> {
     let number = value.as_str().map_or(value.deserialize().ok(), |text| text.parse().ok());
-    let fits = |number: &usize| (KEPT_MIN..=KEPT_MAX).contains(number);
-    number.filter(fits).ok_or_else(|| format!("give a number from {KEPT_MIN} to {KEPT_MAX}"))
+    let fits = |number: &usize| (ACTIVE_VIEW_MIN..=ACTIVE_VIEW_MAX).contains(number);
+    number
+        .filter(fits)
+        .ok_or_else(|| format!("give a number from {ACTIVE_VIEW_MIN} to {ACTIVE_VIEW_MAX}"))
 }
 
 /// Returns whether `text` is a web origin: a scheme, a host and an optional port.
@@ -511,13 +518,13 @@ fn source_of(figment: &Figment, key: &str) -> String {
     figment.find_metadata(key).map_or("nobody".to_owned(), |metadata| metadata.name.to_string())
 }
 
-fn shown(figment: &Figment) -> Vec<Shown> {
+fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
     let row = |key: &'static str| {
         let value = match figment.find_value(key) {
             Ok(_) if key == "join" => vec![HIDDEN.to_owned()],
             Ok(Value::Array(_, items)) if key == "link" => items
                 .iter()
-                .filter_map(|item| item.deserialize::<RawLink>().ok()?.shown())
+                .filter_map(|item| item.deserialize::<RawLink>().ok()?.into_display_string())
                 .collect(),
             Ok(Value::Array(_, items)) => {
                 items.iter().filter_map(|item| item.as_str().map(str::to_owned)).collect()
@@ -530,16 +537,16 @@ fn shown(figment: &Figment) -> Vec<Shown> {
             Ok(value) => value.as_str().map(str::to_owned).into_iter().collect(),
             Err(_) if key == "name" => {
                 let source = "the host's name, unless the node has one already".to_owned();
-                return Shown { key, value: vec![host_name()], source };
+                return ConfigEntry { key, value: vec![host_name()], source };
             }
-            Err(_) => return Shown { key, value: vec![], source: DEFAULTS.to_owned() },
+            Err(_) => return ConfigEntry { key, value: vec![], source: DEFAULTS.to_owned() },
         };
-        Shown { key, value, source: source_of(figment, key) }
+        ConfigEntry { key, value, source: source_of(figment, key) }
     };
     KEYS.into_iter().map(row).collect()
 }
 
-fn invalid(error: figment::Error) -> ConfigError {
+fn to_config_error(error: figment::Error) -> ConfigError {
     ConfigError::Invalid {
         key: error.path.join("."),
         source_name: error.metadata.as_ref().map_or("nobody", |metadata| &metadata.name).to_owned(),

@@ -8,7 +8,8 @@ use super::{
 
 #[test]
 fn the_later_layer_wins_value_by_value() {
-    let (_folder, file) = written("name = 'from-file'\ngroup = 'wheel'\nlisten = '0.0.0.0:1'\n");
+    let (_folder, file) =
+        write_config("name = 'from-file'\ngroup = 'wheel'\nlisten = '0.0.0.0:1'\n");
     let environment = environment(&[("PEERAGE_NAME", "from-env"), ("PEERAGE_LISTEN", "[::1]:2")]);
     let flags = Flags { config: Some(file), listen: Some("[::1]:3".into()), ..Flags::default() };
     let config = Config::load(&flags, &environment).unwrap();
@@ -19,13 +20,13 @@ fn the_later_layer_wins_value_by_value() {
 }
 
 #[test]
-fn each_value_tells_its_source() {
+fn each_value_reports_its_source() {
     let (_folder, file) =
-        written("group = 'wheel'\nadvertise = ['192.0.2.7', '[2001:db8::7]:9']\n");
+        write_config("group = 'wheel'\nadvertise = ['192.0.2.7', '[2001:db8::7]:9']\n");
     let source = file.display().to_string();
     let flags = Flags { config: Some(file), name: Some("n".into()), ..Flags::default() };
     let config = Config::load(&flags, &environment(&[("PEERAGE_JOIN", "peerage1-x")])).unwrap();
-    let shown = |key| config.shown().iter().find(|shown| shown.key == key).unwrap().clone();
+    let shown = |key| config.entries().iter().find(|shown| shown.key == key).unwrap().clone();
     assert_eq!(shown("group").source, source);
     assert_eq!(shown("advertise").value, ["192.0.2.7", "[2001:db8::7]:9"]);
     assert_eq!(shown("name").source, "the flag --name");
@@ -37,8 +38,8 @@ fn each_value_tells_its_source() {
 }
 
 #[test]
-fn an_unknown_key_is_an_error_that_names_it_and_its_file() {
-    let (_folder, file) = written("data-dir = '/x'\n");
+fn unknown_key_error_names_the_key_and_file() {
+    let (_folder, file) = write_config("data-dir = '/x'\n");
     let name = file.display().to_string();
     let error = load(file, &[]).unwrap_err();
     assert!(error.contains("\"data-dir\"") && error.contains(&name), "{error}");
@@ -46,7 +47,7 @@ fn an_unknown_key_is_an_error_that_names_it_and_its_file() {
 }
 
 #[test]
-fn a_variable_that_names_no_key_is_warned_of_and_changes_nothing() {
+fn unknown_variable_only_causes_a_warning() {
     let given = [
         ("PEERAGE_LISTN", "x"),
         ("PEERAGE_PORT", "tcp://10.96.0.7:4747"),
@@ -55,7 +56,7 @@ fn a_variable_that_names_no_key_is_warned_of_and_changes_nothing() {
         ("PEERAGE_CONFIG", ""),
         ("PEERAGES", "x"),
     ];
-    let (_folder, file) = written("");
+    let (_folder, file) = write_config("");
     let flags = Flags { config: Some(file), ..Flags::default() };
     let config = Config::load(&flags, &environment(&given)).unwrap();
     assert_eq!(config.name, Some("pve-7".parse().unwrap()));
@@ -74,7 +75,7 @@ fn a_variable_that_names_no_key_is_warned_of_and_changes_nothing() {
 }
 
 #[test]
-fn a_file_that_a_failing_disk_keeps_back_is_no_wrong_configuration() {
+fn disk_error_is_not_a_final_config_error() {
     let error = |source: io::Error| ConfigError::Unreadable { file: "/x".into(), source };
     assert!(!error(io::Error::from_raw_os_error(5)).is_final(), "EIO passes");
     assert!(error(io::ErrorKind::PermissionDenied.into()).is_final());
@@ -83,9 +84,9 @@ fn a_file_that_a_failing_disk_keeps_back_is_no_wrong_configuration() {
 }
 
 #[test]
-fn a_file_of_another_system_is_read_as_it_is_meant() {
+fn file_may_use_bom_crlf_or_utf16() {
     let text = "\u{feff}# mine\r\nname = 'pve-7'\r\n[[link]]\r\naddress = '10.0.1.5' # storage\r\n";
-    let (_folder, file) = written(text);
+    let (_folder, file) = write_config(text);
     let read =
         |file| Config::load(&Flags { config: Some(file), ..Flags::default() }, &environment(&[]));
     assert_eq!(read(file.clone()).unwrap().name, Some("pve-7".parse().unwrap()));
@@ -98,21 +99,24 @@ fn a_file_of_another_system_is_read_as_it_is_meant() {
 }
 
 #[test]
-fn what_changed_is_told_with_when_it_holds() {
-    let (_folder, file) = written("log = 'info'\njoin = 'peerage1-x'\n");
+fn reload_reports_when_changes_take_effect() {
+    let (_folder, file) = write_config("log = 'info'\njoin = 'peerage1-x'\n");
     let flags = Flags { config: Some(file.clone()), ..Flags::default() };
     let load = || Config::load(&flags, &environment(&[])).unwrap();
     let before = load();
-    assert_eq!(before.told_of(&load()), "the log stays at \"info\"; nothing else has changed");
+    assert_eq!(
+        before.reload_message(&load()),
+        "the log stays at \"info\"; nothing else has changed"
+    );
     fs::write(&file, "log = 'debug'\njoin = 'peerage1-y'\nname = 'pve-7'\n").unwrap();
     assert_eq!(
-        before.told_of(&load()),
+        before.reload_message(&load()),
         "the log is at \"debug\" now; what changed of name, join holds from the next start"
     );
 }
 
 #[test]
-fn a_nodes_name_is_the_first_label_of_its_hosts_and_never_a_part_of_an_address() {
+fn short_name_strips_the_domain_but_keeps_ip_addresses() {
     for (host, name) in [
         ("web1", "web1"),
         ("web1.example.org", "web1"),
@@ -127,9 +131,9 @@ fn a_nodes_name_is_the_first_label_of_its_hosts_and_never_a_part_of_an_address()
 }
 
 #[test]
-fn a_socket_whose_path_is_too_long_is_told_by_its_length_and_its_source() {
+fn long_socket_path_error_gives_length_and_source() {
     let text = format!("socket = '/{}'\n", "x".repeat(107));
-    let (_folder, file) = written(&text);
+    let (_folder, file) = write_config(&text);
     let name = file.display().to_string();
     let error = load(file, &[]).unwrap_err();
     for word in ["socket", &name, "108 bytes", "107 at most", "--socket"] {
@@ -143,7 +147,7 @@ fn a_socket_whose_path_is_too_long_is_told_by_its_length_and_its_source() {
 }
 
 #[test]
-fn a_wrong_value_is_an_error_that_says_what_is_expected() {
+fn invalid_value_error_says_what_is_expected() {
     for (text, words) in [
         ("name = 5\n", ["name", "string"]),
         ("listen = 'here'\n", ["listen", "ADDRESS:PORT"]),
@@ -152,7 +156,7 @@ fn a_wrong_value_is_an_error_that_says_what_is_expected() {
         ("socket = ''\n", ["socket", "empty"]),
         ("name = \n", ["not TOML", "line 1"]),
     ] {
-        let (_folder, file) = written(text);
+        let (_folder, file) = write_config(text);
         let name = file.display().to_string();
         let error = load(file, &[]).unwrap_err();
         assert!(error.contains(&name), "{error}");
@@ -167,15 +171,15 @@ fn a_file_that_was_named_must_exist() {
 }
 
 #[test]
-fn one_way_to_join_is_enough() {
-    let (_folder, file) = written("join_file = '/x'\n");
+fn join_and_join_file_conflict() {
+    let (_folder, file) = write_config("join_file = '/x'\n");
     let error = load(file, &[("PEERAGE_JOIN", "peerage1-x")]).unwrap_err();
     assert!(error.contains("PEERAGE_JOIN") && error.contains("join_file"), "{error}");
     assert!(!error.contains("peerage1-x"), "{error}");
 }
 
 #[test]
-fn a_list_in_the_environment_is_divided_by_commas() {
+fn environment_list_is_comma_separated() {
     let environment =
         environment(&[("PEERAGE_ADVERTISE", "192.0.2.7, 192.0.2.8:5"), ("PEERAGE_LOG", "")]);
     let config = Config::load(&Flags::default(), &environment).unwrap();
@@ -184,8 +188,8 @@ fn a_list_in_the_environment_is_divided_by_commas() {
 }
 
 #[test]
-fn links_are_taken_by_priority_and_equal_ones_as_they_stand() {
-    let (_folder, file) = written(
+fn links_are_stably_sorted_by_priority() {
+    let (_folder, file) = write_config(
         "[[link]]\naddress = 'PVE-1.example.org'\npriority = 2\n\
          [[link]]\naddress = '10.0.2.5:99'\nname = 'storage'\n\
          [[link]]\naddress = '[2001:db8::5]:99'\npriority = 2\n",
@@ -196,7 +200,7 @@ fn links_are_taken_by_priority_and_equal_ones_as_they_stand() {
     let links: Vec<String> = links.iter().map(ToString::to_string).collect();
     assert_eq!(links, ["10.0.2.5:99@1 (storage)", "pve-1.example.org@2", "[2001:db8::5]:99@2"]);
     assert_eq!(source, file.display().to_string());
-    let shown = config.shown().iter().find(|shown| shown.key == "link").unwrap();
+    let shown = config.entries().iter().find(|shown| shown.key == "link").unwrap();
     assert_eq!(
         shown.value,
         ["pve-1.example.org@2", "10.0.2.5:99@1 (storage)", "[2001:db8::5]:99@2"]
@@ -205,8 +209,8 @@ fn links_are_taken_by_priority_and_equal_ones_as_they_stand() {
 }
 
 #[test]
-fn what_is_advertised_is_in_order_and_a_later_layer_overrules_the_links_of_a_file() {
-    let (_folder, file) = written("[[link]]\naddress = '10.0.1.5'\n");
+fn advertise_keeps_its_order_and_overrides_file_links() {
+    let (_folder, file) = write_config("[[link]]\naddress = '10.0.1.5'\n");
     let advertise = vec!["10.0.9.9".to_owned(), "10.0.3.3:7".to_owned()];
     let flags = Flags { config: Some(file), advertise, ..Flags::default() };
     let (links, source) = Config::load(&flags, &environment(&[])).unwrap().links.unwrap();
@@ -218,7 +222,7 @@ fn what_is_advertised_is_in_order_and_a_later_layer_overrules_the_links_of_a_fil
 }
 
 #[test]
-fn links_that_are_wrong_are_told_with_their_key_and_the_reason() {
+fn invalid_link_error_gives_key_and_reason() {
     for (text, words) in [
         ("[[link]]\naddress = '10.0.0.300'\n", ["link", "four numbers from 0 to 255"]),
         ("[[link]]\naddress = 'pve_1..lan'\n", ["link", "nothing before one of its dots"]),
@@ -231,7 +235,7 @@ fn links_that_are_wrong_are_told_with_their_key_and_the_reason() {
         ("[[link]]\naddress = '10.0.1.5'\n[[link]]\naddress = '10.0.1.5'\n", ["link", "twice"]),
         ("advertise = ['10.0.1.5']\n[[link]]\naddress = '10.0.1.6'\n", ["[[link]]", "one way"]),
     ] {
-        let (_folder, file) = written(text);
+        let (_folder, file) = write_config(text);
         let name = file.display().to_string();
         let error = load(file, &[]).unwrap_err();
         assert!(error.contains(&name), "{text}: {error}");
@@ -244,7 +248,7 @@ fn links_that_are_wrong_are_told_with_their_key_and_the_reason() {
 
 #[test]
 fn a_client_finds_the_socket_where_the_agent_does() {
-    let (_folder, file) = written("socket = '/from/file'\n");
+    let (_folder, file) = write_config("socket = '/from/file'\n");
     let file = file.display().to_string();
     let both = environment(&[("PEERAGE_CONFIG", &file), ("PEERAGE_SOCKET", "/from/env")]);
     let only_file = environment(&[("PEERAGE_CONFIG", &file)]);
@@ -261,7 +265,7 @@ fn load(file: PathBuf, variables: &[(&str, &str)]) -> Result<Config, String> {
     Config::load(&flags, &environment(variables)).map_err(|error| error.to_string())
 }
 
-fn written(text: &str) -> (tempfile::TempDir, PathBuf) {
+fn write_config(text: &str) -> (tempfile::TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("peerage.toml");
     fs::write(&file, text).unwrap();

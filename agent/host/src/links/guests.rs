@@ -16,13 +16,13 @@ use rustix::net::{
 };
 
 /// Timeout for a netlink response. The kernel normally responds immediately.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Receive buffer size. Exceeds one netlink response (`NLMSG_GOODSIZE` is a page, or 8 KiB).
-const ANSWER_BYTES: usize = 64 * 1024;
+const RESPONSE_BYTES: usize = 64 * 1024;
 
 /// Maximum number of responses to read, enough for several thousand interfaces.
-const ANSWERS_MAX: usize = 1024;
+const RESPONSES_MAX: usize = 1024;
 
 /// Netlink message constants (`linux/netlink.h`, `linux/rtnetlink.h`).
 const HEADER_LEN: usize = 16;
@@ -42,7 +42,7 @@ const IFLA_INFO_KIND: u16 = 1;
 const ATTRIBUTE_TYPE: u16 = 0x3fff;
 
 /// Interface kinds that connect to a guest: veth for containers, tun for virtual machines.
-const OF_GUESTS: [&[u8]; 2] = [b"veth", b"tun"];
+const GUEST_KINDS: [&[u8]; 2] = [b"veth", b"tun"];
 
 /// An interface as reported by the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +61,7 @@ struct Interface {
 pub(super) fn guest_bridges() -> io::Result<BTreeSet<u32>> {
     let flags = SocketFlags::CLOEXEC;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, None)?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_TIMEOUT))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
     let mut request = Vec::with_capacity(HEADER_LEN + INTERFACE_LEN);
     request.extend(((HEADER_LEN + INTERFACE_LEN) as u32).to_ne_bytes());
     request.extend(RTM_GETLINK.to_ne_bytes());
@@ -69,21 +69,21 @@ pub(super) fn guest_bridges() -> io::Result<BTreeSet<u32>> {
     // The rest is zero: the sequence number, the port id, and the filter (all interfaces).
     request.resize(HEADER_LEN + INTERFACE_LEN, 0);
     sendto(&socket, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    let mut answer = vec![0; ANSWER_BYTES];
+    let mut answer = vec![0; RESPONSE_BYTES];
     let mut found = Vec::new();
-    for _ in 0..ANSWERS_MAX {
+    for _ in 0..RESPONSES_MAX {
         let (length, _) = recv(&socket, &mut answer[..], RecvFlags::empty())?;
-        if read(&answer[..length.min(ANSWER_BYTES)], &mut found)? {
+        if parse_response(&answer[..length.min(RESPONSE_BYTES)], &mut found)? {
             break;
         }
     }
-    Ok(of_guests(&found))
+    Ok(guest_only_bridges(&found))
 }
 
-fn of_guests(found: &[Interface]) -> BTreeSet<u32> {
+fn guest_only_bridges(found: &[Interface]) -> BTreeSet<u32> {
     let is_bridge = |interface: &&Interface| interface.kind.as_deref() == Some(b"bridge");
     let ends_in_a_guest =
-        |port: &Interface| port.kind.as_deref().is_some_and(|kind| OF_GUESTS.contains(&kind));
+        |port: &Interface| port.kind.as_deref().is_some_and(|kind| GUEST_KINDS.contains(&kind));
     let inner = |bridge: &&Interface| {
         found.iter().filter(|port| port.master == Some(bridge.index)).all(ends_in_a_guest)
     };
@@ -91,14 +91,14 @@ fn of_guests(found: &[Interface]) -> BTreeSet<u32> {
 }
 
 /// Parses one response into `found`. Returns whether it was the last.
-fn read(mut answer: &[u8], found: &mut Vec<Interface>) -> io::Result<bool> {
+fn parse_response(mut answer: &[u8], found: &mut Vec<Interface>) -> io::Result<bool> {
     while let Some((header, _)) = answer.split_first_chunk::<HEADER_LEN>() {
         let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
         let Some(message) = answer.get(HEADER_LEN..length) else { break };
         match u16::from_ne_bytes([header[4], header[5]]) {
             NLMSG_DONE => return Ok(true),
             NLMSG_ERROR => return Err(io::Error::other("the kernel lists no interfaces")),
-            RTM_NEWLINK => found.extend(interface(message)),
+            RTM_NEWLINK => found.extend(parse_interface(message)),
             _ => {}
         }
         answer = answer.get(aligned(length)..).unwrap_or_default();
@@ -106,7 +106,7 @@ fn read(mut answer: &[u8], found: &mut Vec<Interface>) -> io::Result<bool> {
     Ok(false)
 }
 
-fn interface(message: &[u8]) -> Option<Interface> {
+fn parse_interface(message: &[u8]) -> Option<Interface> {
     let (fixed, attributes) = message.split_first_chunk::<INTERFACE_LEN>()?;
     let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
     let info = attribute(attributes, IFLA_LINKINFO).unwrap_or_default();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bridge_is_of_guests_unless_a_cable_of_the_host_is_in_it() {
+    fn bridge_without_an_uplink_is_guest_only() {
         let found = [
             interface(2, 10, ""),
             interface(3, 11, "veth"),
@@ -167,23 +167,23 @@ mod tests {
             interface(15, 0, "bridge"),
             interface(16, 0, "veth"),
         ];
-        assert_eq!(of_guests(&found), BTreeSet::from([11, 15]));
+        assert_eq!(guest_only_bridges(&found), BTreeSet::from([11, 15]));
     }
 
     #[test]
-    fn this_host_can_be_asked() {
+    fn netlink_query_works_on_this_host() {
         guest_bridges().expect("the kernel answers");
     }
 
     proptest! {
         #[test]
-        fn arbitrary_answers_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
-            let _ = read(&bytes, &mut Vec::new());
+        fn arbitrary_responses_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
+            let _ = parse_response(&bytes, &mut Vec::new());
             let mut framed = (bytes.len() as u32 + 16).to_ne_bytes().to_vec();
             framed.extend(RTM_NEWLINK.to_ne_bytes());
             framed.extend([0; 10]);
             framed.extend(&bytes);
-            let _ = read(&framed, &mut Vec::new());
+            let _ = parse_response(&framed, &mut Vec::new());
             let _ = attribute(&bytes, IFLA_MASTER);
         }
     }

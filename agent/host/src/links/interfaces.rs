@@ -11,14 +11,14 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use peerage_swim::isolation::{Card, Network};
+use peerage_swim::isolation::{Network, NetworkCard};
 use peerage_types::links::{ADDRESSES_MAX, is_reserved};
 
 use super::guests::guest_bridges;
 
 /// Name prefixes of interfaces that serve only local guests. Many hosts use the same addresses on
 /// them.
-const INNER: [&str; 14] = [
+const GUEST_INTERFACE_PREFIXES: [&str; 14] = [
     "docker",
     "virbr",
     "lxcbr",
@@ -59,9 +59,9 @@ pub struct HostAddress {
     /// Whether the interface is point-to-point.
     tunnel: bool,
     /// Whether the interface is a guest-only bridge.
-    of_guests: bool,
+    is_guest_bridge: bool,
     /// The address flags from [`IPV6_TABLE`].
-    marks: u8,
+    flags: u8,
     /// Whether the interface is up and has a carrier.
     is_up: bool,
 }
@@ -69,8 +69,8 @@ pub struct HostAddress {
 /// Returns at most [`ADDRESSES_MAX`] addresses that other hosts may reach, best first. Empty if the
 /// host has only loopback.
 pub fn host_addresses() -> Vec<HostAddress> {
-    let marks = marks(&fs::read_to_string(IPV6_TABLE).unwrap_or_default());
-    in_order(found(&marks).unwrap_or_default().into_iter())
+    let marks = parse_ipv6_flags(&fs::read_to_string(IPV6_TABLE).unwrap_or_default());
+    filter_and_sort(list_addresses(&marks).unwrap_or_default().into_iter())
 }
 
 /// Returns the source addresses of this host's default routes, IPv4 first. Empty if there is no
@@ -91,39 +91,39 @@ pub fn default_route_addresses() -> Vec<IpAddr> {
 /// Returns the link state of the interfaces that have an externally reachable address.
 pub fn host_network() -> Network {
     // Ignore address flags: otherwise a NIC without a carrier might have no usable address.
-    let Ok(found) = found(&BTreeMap::new()) else { return Network::Unknown };
+    let Ok(found) = list_addresses(&BTreeMap::new()) else { return Network::Unknown };
     network(found)
 }
 
 fn network(found: Vec<HostAddress>) -> Network {
-    let mut cards: Vec<Card> = in_order(found.into_iter())
+    let mut cards: Vec<NetworkCard> = filter_and_sort(found.into_iter())
         .into_iter()
-        .map(|address| Card { name: address.interface, is_up: address.is_up })
+        .map(|address| NetworkCard { name: address.interface, is_up: address.is_up })
         .collect();
     cards.sort();
     cards.dedup();
     if cards.is_empty() { Network::Gone } else { Network::Cards(cards) }
 }
 
-fn found(marks: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> {
+fn list_addresses(marks: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> {
     let bridges = guest_bridges().unwrap_or_default();
     let address = |interface: if_addrs::Interface| HostAddress {
         ip: interface.ip().to_canonical(),
-        of_guests: interface.index.is_some_and(|index| bridges.contains(&index)),
+        is_guest_bridge: interface.index.is_some_and(|index| bridges.contains(&index)),
         index: interface.index.unwrap_or(u32::MAX),
         tunnel: interface.is_p2p(),
-        marks: marks.get(&interface.ip()).copied().unwrap_or(0),
+        flags: marks.get(&interface.ip()).copied().unwrap_or(0),
         is_up: interface.is_oper_up(),
         interface: interface.name,
     };
     Ok(if_addrs::get_if_addrs()?.into_iter().map(address).collect())
 }
 
-fn in_order(found: impl Iterator<Item = HostAddress>) -> Vec<HostAddress> {
+fn filter_and_sort(found: impl Iterator<Item = HostAddress>) -> Vec<HostAddress> {
     let mut reachable: Vec<_> = found.filter(is_reachable).collect();
     // A host whose only addresses are on such interfaces may be a guest itself, so it keeps them.
-    if reachable.iter().any(|address| !is_inner(&address.interface)) {
-        reachable.retain(|address| !is_inner(&address.interface));
+    if reachable.iter().any(|address| !is_guest_interface(&address.interface)) {
+        reachable.retain(|address| !is_guest_interface(&address.interface));
     }
     reachable
         .sort_by_key(|address| (rank(address), address.ip.is_ipv6(), address.index, address.ip));
@@ -139,17 +139,17 @@ fn is_reachable(address: &HostAddress) -> bool {
     };
     let v6 =
         |ip: Ipv6Addr| !ip.is_loopback() && !ip.is_unicast_link_local() && !ip.is_unspecified();
-    let usable = address.marks & (DUPLICATE | TENTATIVE) == 0;
+    let usable = address.flags & (DUPLICATE | TENTATIVE) == 0;
     match address.ip {
         IpAddr::V4(ip) => v4(ip),
         IpAddr::V6(ip) => v6(ip) && usable,
     }
 }
 
-fn is_inner(interface: &str) -> bool {
+fn is_guest_interface(interface: &str) -> bool {
     let (start, digits) = DOCKER_BRIDGE;
     let hex = |rest: &str| rest.len() == digits && rest.chars().all(|c| c.is_ascii_hexdigit());
-    INNER.iter().any(|start| interface.starts_with(start))
+    GUEST_INTERFACE_PREFIXES.iter().any(|start| interface.starts_with(start))
         || interface.strip_prefix(start).is_some_and(hex)
 }
 
@@ -157,8 +157,8 @@ fn is_inner(interface: &str) -> bool {
 fn rank(address: &HostAddress) -> u8 {
     let shared = |ip: Ipv4Addr| ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
     match address.ip {
-        _ if address.of_guests => 4,
-        IpAddr::V6(_) if address.marks & (TEMPORARY | DEPRECATED) != 0 => 3,
+        _ if address.is_guest_bridge => 4,
+        IpAddr::V6(_) if address.flags & (TEMPORARY | DEPRECATED) != 0 => 3,
         _ if address.tunnel => 2,
         IpAddr::V4(ip) if shared(ip) => 2,
         IpAddr::V4(ip) if ip.is_private() => 0,
@@ -169,7 +169,7 @@ fn rank(address: &HostAddress) -> u8 {
 
 /// Parses the IPv6 flags from the table. The columns are address, interface, prefix, scope, flags
 /// and name; all but the last are hexadecimal. Malformed lines are skipped.
-fn marks(table: &str) -> BTreeMap<IpAddr, u8> {
+fn parse_ipv6_flags(table: &str) -> BTreeMap<IpAddr, u8> {
     let line = |line: &str| {
         let mut words = line.split_ascii_whitespace();
         let ip = u128::from_str_radix(words.next()?, 16).ok()?;
@@ -187,15 +187,23 @@ mod tests {
         let ip = ip.parse().unwrap();
         let interface = interface.into();
         let (tunnel, of_guests, marks) = (false, false, 0);
-        HostAddress { ip, interface, index, tunnel, of_guests, marks, is_up: true }
+        HostAddress {
+            ip,
+            interface,
+            index,
+            tunnel,
+            is_guest_bridge: of_guests,
+            flags: marks,
+            is_up: true,
+        }
     }
 
     fn ordered(found: Vec<HostAddress>) -> Vec<String> {
-        in_order(found.into_iter()).iter().map(|address| address.ip.to_string()).collect()
+        filter_and_sort(found.into_iter()).iter().map(|address| address.ip.to_string()).collect()
     }
 
     #[test]
-    fn private_addresses_go_before_global_ones_and_tunnels_last() {
+    fn private_ranks_before_global_before_tunnel() {
         let tunnel = HostAddress { tunnel: true, ..address("10.99.0.1", "wg0", 5) };
         let found = vec![
             tunnel,
@@ -222,8 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn what_other_hosts_cannot_dial_is_left_out() {
-        let tentative = HostAddress { marks: TENTATIVE, ..address("fd00::8", "eth0", 2) };
+    fn unreachable_addresses_are_excluded() {
+        let tentative = HostAddress { flags: TENTATIVE, ..address("fd00::8", "eth0", 2) };
         let found = vec![
             address("127.0.0.1", "lo", 1),
             address("::1", "lo", 1),
@@ -241,9 +249,9 @@ mod tests {
 
     /// Twenty guest bridges must not push the real network address out of the truncated list.
     #[test]
-    fn bridges_of_guests_stand_last_by_their_kind_whatever_they_are_called() {
+    fn guest_bridges_rank_last_regardless_of_name() {
         let bridge = |n: u32| HostAddress {
-            of_guests: true,
+            is_guest_bridge: true,
             ..address(&format!("10.10.{n}.1"), &format!("lan{n}"), n)
         };
         let found = (1..=20).map(bridge).chain([address("192.0.2.9", "eth9", 42)]).collect();
@@ -253,29 +261,29 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_has_only_a_guests_network_is_found_there() {
+    fn guest_network_address_is_used_as_a_last_resort() {
         let found = vec![address("127.0.0.1", "lo", 1), address("172.17.0.2", "docker0", 3)];
         assert_eq!(ordered(found), ["172.17.0.2"]);
     }
 
     #[test]
-    fn ipv6_addresses_that_are_soon_to_go_stand_last() {
+    fn temporary_and_deprecated_ipv6_rank_last() {
         let table = "\
 fd0000000000000000000000000000aa 02 40 00 01 eth0
 fd000000000000000000000000000001 02 40 00 80 eth0
 fd0000000000000000000000000000bb 02 40 00 20 eth0
 nonsense
 ";
-        let marks = marks(table);
+        let marks = parse_ipv6_flags(table);
         let found = ["fd00::aa", "fd00::bb", "fd00::1", "2001:db8::7"].map(|ip| {
             let found = address(ip, "eth0", 2);
-            HostAddress { marks: marks.get(&found.ip).copied().unwrap_or(0), ..found }
+            HostAddress { flags: marks.get(&found.ip).copied().unwrap_or(0), ..found }
         });
         assert_eq!(ordered(found.into()), ["fd00::1", "2001:db8::7", "fd00::aa", "fd00::bb"]);
     }
 
     #[test]
-    fn no_more_than_a_record_holds_and_the_best_of_them() {
+    fn truncation_keeps_the_best_addresses() {
         let many = (1..=40).map(|n| address(&format!("192.0.2.{n}"), "eth0", 2));
         let found = many.chain([address("10.0.0.1", "eth1", 3)]).collect();
         let kept = ordered(found);
@@ -283,11 +291,11 @@ nonsense
     }
 
     #[test]
-    fn a_network_is_its_cards_with_addresses_and_none_is_a_network_that_is_gone() {
+    fn network_lists_addressed_nics_or_is_gone() {
         let pulled = HostAddress { is_up: false, ..address("10.0.0.7", "eth0", 2) };
         let both = HostAddress { is_up: false, ..address("fd00::7", "eth0", 2) };
         let found = vec![pulled, both, address("10.0.1.7", "eth1", 3)];
-        let card = |name: &str, is_up| Card { name: name.into(), is_up };
+        let card = |name: &str, is_up| NetworkCard { name: name.into(), is_up };
         let cards = vec![card("eth0", false), card("eth1", true)];
         assert_eq!(network(found), Network::Cards(cards));
         let alone = vec![address("127.0.0.1", "lo", 1), address("fe80::7", "eth0", 2)];

@@ -3,7 +3,7 @@
 //! The sources, in order of precedence: links set at runtime (`peerage links set`), which are
 //! persisted; the configuration; and the host's interface addresses, which are tracked as they
 //! change. A change is advertised immediately, with backoff if the addresses keep flapping
-//! ([`Steadiness`]).
+//! ([`FlapDamper`]).
 
 mod guests;
 mod interfaces;
@@ -18,8 +18,8 @@ use std::time::Duration;
 use peerage_store::{Store, StoreError, Write};
 use peerage_swim::isolation::Network;
 use peerage_types::address::Address;
-use peerage_types::links::{Link, Priority, Steadiness, canonical};
-use peerage_types::time::HowLong;
+use peerage_types::links::{FlapDamper, Link, Priority, canonical};
+use peerage_types::time::HumanDuration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use crate::clock::Clock;
 
 pub use interfaces::{HostAddress, default_route_addresses, host_addresses, host_network};
-pub use names::warn_of_names;
+pub use names::warn_unresolved_names;
 
 use netlink::AddressChanges;
 
@@ -35,16 +35,16 @@ use netlink::AddressChanges;
 pub const META_LINKS: &str = "links";
 
 /// Debounce delay after the kernel reports an address change, since changes often come in bursts.
-const SETTLE: Duration = Duration::from_millis(200);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Polling interval for the host's addresses if kernel notifications are unavailable.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of queued commands.
-const ORDERS_MAX: usize = 8;
+const COMMANDS_MAX: usize = 8;
 
 /// A function that returns the state of this host's network. Simulations substitute their own.
-pub type NetworkLook = fn() -> Network;
+pub type NetworkStateFn = fn() -> Network;
 
 /// The source of this node's links.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl OwnLinks {
 
 /// The startup inputs from which the links are determined.
 #[derive(Debug, Clone)]
-pub struct Wishes {
+pub struct LinkInputs {
     /// The links of the configuration, in order, with their layer.
     pub configured: Option<(Vec<Link>, String)>,
     /// The stored value of [`META_LINKS`].
@@ -105,23 +105,23 @@ pub struct Wishes {
 
 /// Unconfirmed links. They are not persisted, so a restart reverts to the previous links.
 #[derive(Debug)]
-struct Trial {
+struct LinkTrial {
     ends: Instant,
     until_ms: u64,
     before: Option<Vec<Link>>,
 }
 
-/// The parsed form of [`Wishes`].
+/// The parsed form of [`LinkInputs`].
 #[derive(Debug)]
-struct Sources {
+struct LinkSources {
     set: Option<Vec<Link>>,
     configured: Option<(Vec<Link>, String)>,
     bound: SocketAddr,
 }
 
-impl Sources {
-    fn of(wishes: Wishes) -> Self {
-        let Wishes { configured, kept, bound } = wishes;
+impl LinkSources {
+    fn of(inputs: LinkInputs) -> Self {
+        let LinkInputs { configured, kept, bound } = inputs;
         let set = kept.and_then(|kept| match serde_json::from_slice::<Vec<Link>>(&kept) {
             Ok(links) => Some(links).filter(|links| !links.is_empty()),
             Err(error) => {
@@ -139,12 +139,12 @@ impl Sources {
     }
 
     /// Whether the links follow the host's own addresses.
-    fn follow_host(&self) -> bool {
+    fn follows_host(&self) -> bool {
         self.set.is_none() && self.configured.is_none() && self.bound.ip().is_unspecified()
     }
 
     /// Returns this node's links, given the host's current addresses.
-    fn resolved(&self, host: &[HostAddress]) -> OwnLinks {
+    fn resolve(&self, host: &[HostAddress]) -> OwnLinks {
         let port = self.bound.port();
         let interface = |address: &Address| {
             let ip = address.ip()?.ip();
@@ -191,7 +191,7 @@ impl Sources {
                 }
                 let each = ips.into_iter().enumerate();
                 let each = each
-                    .map(|(i, ip)| (Address::Ip((ip, port).into()), Priority::of_place(i), None));
+                    .map(|(i, ip)| (Address::Ip((ip, port).into()), Priority::from_index(i), None));
                 let links = each.map(link).collect();
                 OwnLinks {
                     origin: Origin::Interfaces,
@@ -208,9 +208,9 @@ impl Sources {
     }
 }
 
-enum Order {
+enum LinksTaskCommand {
     /// Sets the links. `None` reverts to the configuration or the host's addresses.
-    Take(Option<Vec<Link>>, oneshot::Sender<Result<(), StoreError>>),
+    Set(Option<Vec<Link>>, oneshot::Sender<Result<(), StoreError>>),
     /// Sets the links for the given duration, then reverts unless they are confirmed.
     Try(Vec<Link>, Duration, oneshot::Sender<Result<(), StoreError>>),
     /// Makes the links on trial permanent, if there are any.
@@ -231,15 +231,15 @@ pub enum LinksError {
 /// A cloneable handle to the task that owns the links.
 #[derive(Debug, Clone)]
 pub struct LinksHandle {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<LinksTaskCommand>,
     own: watch::Receiver<OwnLinks>,
     addresses: watch::Receiver<Vec<Address>>,
 }
 
-impl std::fmt::Debug for Order {
+impl std::fmt::Debug for LinksTaskCommand {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Take(links, _) => f.debug_tuple("Set").field(links).finish(),
+            Self::Set(links, _) => f.debug_tuple("Set").field(links).finish(),
             Self::Confirm(_) => f.write_str("Confirm"),
             Self::Try(links, lasts, _) => f.debug_tuple("Try").field(links).field(lasts).finish(),
         }
@@ -248,10 +248,10 @@ impl std::fmt::Debug for Order {
 
 impl LinksHandle {
     /// Starts the task. Needs tokio's runtime.
-    pub fn spawn(wishes: Wishes, store: Store, clock: Clock) -> Self {
-        let sources = Sources::of(wishes);
-        let links = sources.resolved(&host_addresses());
-        let (orders, inbox) = mpsc::channel(ORDERS_MAX);
+    pub fn spawn(inputs: LinkInputs, store: Store, clock: Clock) -> Self {
+        let sources = LinkSources::of(inputs);
+        let links = sources.resolve(&host_addresses());
+        let (orders, inbox) = mpsc::channel(COMMANDS_MAX);
         let (own, own_seen) = watch::channel(links.clone());
         let (addresses, addresses_seen) = watch::channel(links.addresses());
         let task = Task {
@@ -261,7 +261,7 @@ impl LinksHandle {
             clock,
             own,
             addresses,
-            steadiness: Steadiness::default(),
+            steadiness: FlapDamper::default(),
         };
         tokio::spawn(task.run(inbox));
         Self { orders, own: own_seen, addresses: addresses_seen }
@@ -278,12 +278,12 @@ impl LinksHandle {
     }
 
     /// Sets and persists the links. `None` reverts to the configuration or the host's addresses.
-    /// `links` must be validated and sorted ([`peerage_types::links::in_order`]).
+    /// `links` must be validated and sorted ([`peerage_types::login_links::in_order`]).
     ///
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
-    pub async fn take(&self, links: Option<Vec<Link>>) -> Result<(), LinksError> {
-        self.order(|answer| Order::Take(links, answer)).await
+    pub async fn set(&self, links: Option<Vec<Link>>) -> Result<(), LinksError> {
+        self.send_command(|answer| LinksTaskCommand::Set(links, answer)).await
     }
 
     /// Like [`take`](Self::take), but reverts to the previous links after `lasts` unless they are
@@ -292,7 +292,7 @@ impl LinksHandle {
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
     pub async fn try_out(&self, links: Vec<Link>, lasts: Duration) -> Result<(), LinksError> {
-        self.order(|answer| Order::Try(links, lasts, answer)).await
+        self.send_command(|answer| LinksTaskCommand::Try(links, lasts, answer)).await
     }
 
     /// Makes the links on trial permanent. Returns `false` if there is no trial.
@@ -300,12 +300,12 @@ impl LinksHandle {
     /// # Errors
     /// [`LinksError`]; the trial continues.
     pub async fn confirm(&self) -> Result<bool, LinksError> {
-        self.order(Order::Confirm).await
+        self.send_command(LinksTaskCommand::Confirm).await
     }
 
-    async fn order<T>(
+    async fn send_command<T>(
         &self,
-        order: impl FnOnce(oneshot::Sender<Result<T, StoreError>>) -> Order,
+        order: impl FnOnce(oneshot::Sender<Result<T, StoreError>>) -> LinksTaskCommand,
     ) -> Result<T, LinksError> {
         let (answer, answered) = oneshot::channel();
         self.orders.send(order(answer)).await.map_err(|_| LinksError::Stopping)?;
@@ -314,49 +314,49 @@ impl LinksHandle {
 }
 
 struct Task {
-    sources: Sources,
-    trial: Option<Trial>,
+    sources: LinkSources,
+    trial: Option<LinkTrial>,
     store: Store,
     clock: Clock,
     own: watch::Sender<OwnLinks>,
     addresses: watch::Sender<Vec<Address>>,
-    steadiness: Steadiness,
+    steadiness: FlapDamper,
 }
 
 impl Task {
-    async fn run(mut self, mut orders: mpsc::Receiver<Order>) {
-        let mut host = HostChanges::Unasked;
+    async fn run(mut self, mut orders: mpsc::Receiver<LinksTaskCommand>) {
+        let mut host = HostChanges::NotStarted;
         // When to read the host's addresses next, if at all.
         let mut due: Option<Instant> = None;
         loop {
-            let follow = self.sources.follow_host();
+            let follow = self.sources.follows_host();
             tokio::select! {
                 order = orders.recv() => match order {
-                    Some(Order::Take(links, answer)) => {
-                        let _ = answer.send(self.take(links).await);
+                    Some(LinksTaskCommand::Set(links, answer)) => {
+                        let _ = answer.send(self.set(links).await);
                         // The host's addresses may have changed while the task did not follow them.
                         due = Some(Instant::now());
                     }
-                    Some(Order::Try(links, lasts, answer)) => {
-                        self.try_out(links, lasts);
+                    Some(LinksTaskCommand::Try(links, lasts, answer)) => {
+                        self.start_trial(links, lasts);
                         let _ = answer.send(Ok(()));
                     }
-                    Some(Order::Confirm(answer)) => {
+                    Some(LinksTaskCommand::Confirm(answer)) => {
                         let _ = answer.send(self.confirm().await);
                     }
                     None => return,
                 },
-                () = until(self.trial.as_ref().map(|trial| trial.ends)) => {
-                    self.go_back();
+                () = sleep_until_or_forever(self.trial.as_ref().map(|trial| trial.ends)) => {
+                    self.revert_trial();
                     due = Some(Instant::now());
                 }
-                () = host.changed(), if follow => due = due.or(Some(Instant::now() + SETTLE)),
-                () = until(due), if follow => due = self.look(),
+                () = host.changed(), if follow => due = due.or(Some(Instant::now() + DEBOUNCE)),
+                () = sleep_until_or_forever(due), if follow => due = self.refresh(),
             }
         }
     }
 
-    async fn take(&mut self, links: Option<Vec<Link>>) -> Result<(), StoreError> {
+    async fn set(&mut self, links: Option<Vec<Link>>) -> Result<(), StoreError> {
         let write = match &links {
             Some(links) => {
                 let value = serde_json::to_vec(links).expect("links are plain text and numbers");
@@ -367,8 +367,8 @@ impl Task {
         self.store.commit(vec![write]).await?;
         self.trial = None;
         self.sources.set = links;
-        let links = self.sources.resolved(&host_addresses());
-        info!(links = spelt(&links), "this node's links were set");
+        let links = self.sources.resolve(&host_addresses());
+        info!(links = format_addresses(&links), "this node's links were set");
         self.publish(links);
         Ok(())
     }
@@ -377,38 +377,42 @@ impl Task {
         if self.trial.is_none() {
             return Ok(false);
         }
-        self.take(self.sources.set.clone()).await.map(|()| true)
+        self.set(self.sources.set.clone()).await.map(|()| true)
     }
 
-    fn try_out(&mut self, links: Vec<Link>, lasts: Duration) {
+    fn start_trial(&mut self, links: Vec<Link>, lasts: Duration) {
         let before = match self.trial.take() {
             Some(trial) => trial.before,
             None => self.sources.set.take(),
         };
         let until_ms = self.clock.now().wall_ms + lasts.as_millis() as u64;
-        self.trial = Some(Trial { ends: Instant::now() + lasts, until_ms, before });
+        self.trial = Some(LinkTrial { ends: Instant::now() + lasts, until_ms, before });
         self.sources.set = Some(links);
-        let links = self.sources.resolved(&host_addresses());
-        info!(links = spelt(&links), "these links are tried for {}", HowLong(lasts));
+        let links = self.sources.resolve(&host_addresses());
+        info!(
+            links = format_addresses(&links),
+            "these links are tried for {}",
+            HumanDuration(lasts)
+        );
         self.publish(links);
     }
 
     /// Restores the previous links after a trial has expired unconfirmed.
-    fn go_back(&mut self) {
+    fn revert_trial(&mut self) {
         let Some(trial) = self.trial.take() else { return };
         self.sources.set = trial.before;
-        let links = self.sources.resolved(&host_addresses());
+        let links = self.sources.resolve(&host_addresses());
         warn!(
-            links = spelt(&links),
+            links = format_addresses(&links),
             "nobody has confirmed the links that were tried: back to those before"
         );
         self.publish(links);
     }
 
     /// Publishes changed host addresses. If the backoff has not expired, returns when to retry.
-    fn look(&mut self) -> Option<Instant> {
+    fn refresh(&mut self) -> Option<Instant> {
         let host = host_addresses();
-        let links = self.sources.resolved(&host);
+        let links = self.sources.resolve(&host);
         let cut_off = links.links.iter().all(|link| link.address.is_loopback());
         if cut_off || links == *self.own.borrow() {
             // A host without addresses cannot notify any peer, and the old addresses may come back.
@@ -419,8 +423,8 @@ impl Task {
         if !wait.is_zero() {
             return Some(Instant::now() + wait);
         }
-        self.steadiness.told(now);
-        info!(links = spelt(&links), "this host's addresses changed");
+        self.steadiness.record_announcement(now);
+        info!(links = format_addresses(&links), "this host's addresses changed");
         self.publish(links);
         None
     }
@@ -429,19 +433,19 @@ impl Task {
         links.tried_until_ms = self.trial.as_ref().map(|trial| trial.until_ms);
         let addresses = links.addresses();
         self.own.send_replace(links);
-        self.addresses.send_if_modified(|told| {
-            let news = *told != addresses;
-            *told = addresses;
+        self.addresses.send_if_modified(|published| {
+            let news = *published != addresses;
+            *published = addresses;
             news
         });
     }
 }
 
-fn spelt(links: &OwnLinks) -> String {
+fn format_addresses(links: &OwnLinks) -> String {
     links.addresses().iter().map(Address::to_string).collect::<Vec<_>>().join(" ")
 }
 
-async fn until(due: Option<Instant>) {
+async fn sleep_until_or_forever(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
         None => pending().await,
@@ -451,33 +455,33 @@ async fn until(due: Option<Instant>) {
 /// Detects address changes through netlink, or by polling if netlink is unavailable.
 enum HostChanges {
     /// The task has not followed the host's addresses yet.
-    Unasked,
-    Told(AddressChanges),
-    Untold,
+    NotStarted,
+    Netlink(AddressChanges),
+    Polling,
 }
 
 impl HostChanges {
     fn listen() -> Self {
-        AddressChanges::listen().map_or_else(Self::untold, Self::Told)
+        AddressChanges::listen().map_or_else(Self::fall_back_to_polling, Self::Netlink)
     }
 
-    fn untold(error: io::Error) -> Self {
-        let every = HowLong(LOOK_EVERY);
+    fn fall_back_to_polling(error: io::Error) -> Self {
+        let every = HumanDuration(POLL_INTERVAL);
         warn!(%error, "the kernel does not report address changes: polling every {every}");
-        Self::Untold
+        Self::Polling
     }
 
     async fn changed(&mut self) {
-        if let Self::Unasked = self {
+        if let Self::NotStarted = self {
             *self = Self::listen();
         }
-        if let Self::Told(changes) = self {
+        if let Self::Netlink(changes) = self {
             match changes.changed().await {
                 Ok(()) => return,
-                Err(error) => *self = Self::untold(error),
+                Err(error) => *self = Self::fall_back_to_polling(error),
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -485,7 +489,7 @@ impl HostChanges {
 mod tests {
     use super::*;
 
-    fn sources(configured: &[&str], set: &[&str], bound: &str) -> Sources {
+    fn sources(configured: &[&str], set: &[&str], bound: &str) -> LinkSources {
         let links = |texts: &[&str]| {
             let link = |text: &&str| Link {
                 address: text.parse().unwrap(),
@@ -494,38 +498,38 @@ mod tests {
             };
             (!texts.is_empty()).then(|| texts.iter().map(link).collect::<Vec<_>>())
         };
-        Sources {
+        LinkSources {
             set: links(set),
             configured: links(configured).map(|links| (links, "a file".into())),
             bound: canonical(bound.parse().unwrap()),
         }
     }
 
-    fn resolved(sources: &Sources) -> (Origin, Vec<String>) {
-        let links = sources.resolved(&[]);
+    fn resolved(sources: &LinkSources) -> (Origin, Vec<String>) {
+        let links = sources.resolve(&[]);
         (links.origin.clone(), links.addresses().iter().map(ToString::to_string).collect())
     }
 
     #[test]
-    fn what_was_set_goes_before_the_configuration_and_that_before_the_socket() {
+    fn set_links_override_config_which_overrides_listen() {
         let both = sources(&["192.0.2.1"], &["192.0.2.2", "[2001:db8::2]:7"], "127.0.0.1:5000");
         let set = vec!["192.0.2.2:5000".to_owned(), "[2001:db8::2]:7".to_owned()];
         assert_eq!(resolved(&both), (Origin::Set, set));
-        assert_eq!(both.resolved(&[]).overruled.as_deref(), Some("a file"));
+        assert_eq!(both.resolve(&[]).overruled.as_deref(), Some("a file"));
         let configured = sources(&["192.0.2.1"], &[], "0.0.0.0:5000");
         let from_file = Origin::Configured("a file".into());
         assert_eq!(resolved(&configured), (from_file, vec!["192.0.2.1:5000".to_owned()]));
-        assert!(!configured.follow_host());
+        assert!(!configured.follows_host());
         let bound = sources(&[], &[], "127.0.0.1:5000");
         assert_eq!(resolved(&bound), (Origin::Listen, vec!["127.0.0.1:5000".to_owned()]));
     }
 
     #[test]
-    fn a_socket_on_all_addresses_is_reached_at_those_of_the_host() {
+    fn wildcard_socket_advertises_host_addresses() {
         for (bound, v6) in [("0.0.0.0:5000", false), ("[::]:5000", true)] {
             let sources = sources(&[], &[], bound);
-            assert!(sources.follow_host());
-            let addresses = sources.resolved(&host_addresses()).addresses();
+            assert!(sources.follows_host());
+            let addresses = sources.resolve(&host_addresses()).addresses();
             assert!(!addresses.is_empty());
             assert!(
                 addresses
@@ -538,22 +542,22 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_on_ipv4_in_ipv6_clothes_is_told_of_as_ipv4() {
+    fn ipv4_mapped_address_is_advertised_as_ipv4() {
         let bound = sources(&[], &[], "[::ffff:127.0.0.1]:5000");
         assert_eq!(resolved(&bound).1, ["127.0.0.1:5000"]);
     }
 
     #[test]
-    fn one_place_written_in_two_ways_is_one_link() {
+    fn equivalent_addresses_are_deduplicated() {
         let twice = sources(&["192.0.2.1:5000", "192.0.2.1", "192.0.2.1:6"], &[], "0.0.0.0:5000");
         assert_eq!(resolved(&twice).1, ["192.0.2.1:5000", "192.0.2.1:6"]);
     }
 
     #[test]
-    fn what_was_set_and_does_not_read_counts_as_not_set() {
+    fn unparsable_stored_links_are_ignored() {
         let kept = Some(br#"[{"address":"fe80::1"}]"#.to_vec());
         let bound = "127.0.0.1:5000".parse().unwrap();
-        let sources = Sources::of(Wishes { configured: None, kept, bound });
+        let sources = LinkSources::of(LinkInputs { configured: None, kept, bound });
         assert_eq!(resolved(&sources).0, Origin::Listen);
     }
 }

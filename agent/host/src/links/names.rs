@@ -9,12 +9,12 @@ use tracing::warn;
 
 /// Warns about each advertised name that does not resolve on this host, at startup and whenever the
 /// addresses change. The name is still advertised, since it may resolve on other hosts.
-pub async fn warn_of_names(names: Resolver, mut addresses: watch::Receiver<Vec<Address>>) {
+pub async fn warn_unresolved_names(names: Resolver, mut addresses: watch::Receiver<Vec<Address>>) {
     let mut known = BTreeSet::new();
     loop {
-        let told: BTreeSet<_> =
+        let advertised: BTreeSet<_> =
             addresses.borrow_and_update().iter().filter_map(|at| at.name().cloned()).collect();
-        for name in told.difference(&known) {
+        for name in advertised.difference(&known) {
             if let Err(unresolved) = names.resolve(name).await {
                 warn!(
                     "this node advertises {name}, and here {unresolved}; if the name does not \
@@ -22,7 +22,7 @@ pub async fn warn_of_names(names: Resolver, mut addresses: watch::Receiver<Vec<A
                 );
             }
         }
-        known = told;
+        known = advertised;
         if addresses.changed().await.is_err() {
             return;
         }

@@ -42,9 +42,9 @@ impl AddressChanges {
     pub(super) async fn changed(&self) -> io::Result<()> {
         let mut message = [0; MESSAGE_BYTES];
         // `recv` is cancel-safe: it waits for readiness before it consumes a message.
-        told(self.0.recv(&mut message).await)?;
+        ignore_overflow(self.0.recv(&mut message).await)?;
         loop {
-            match told(self.0.try_recv(&mut message)) {
+            match ignore_overflow(self.0.try_recv(&mut message)) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
@@ -54,7 +54,7 @@ impl AddressChanges {
 }
 
 /// Treats ENOBUFS as a notification: dropped messages also mean that addresses changed.
-fn told(received: io::Result<usize>) -> io::Result<()> {
+fn ignore_overflow(received: io::Result<usize>) -> io::Result<()> {
     match received {
         Err(error) if error.raw_os_error() == Some(Errno::NOBUFS.raw_os_error()) => Ok(()),
         other => other.map(drop),

@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use peerage_base::resolver::{Resolver, Unresolved};
-use peerage_cluster::mesh::{DIAL_TIMEOUT, Failure, Path, Places};
+use peerage_base::resolver::{Resolver, UnresolvedNameError};
+use peerage_cluster::mesh::{DIAL_TIMEOUT, Failure, Path, RosterAddrs};
 use peerage_cluster::roster::ADDRESSES_MAX;
 use peerage_cluster::wire::Refusal;
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 use peerage_types::links::{NAMES_MAX, canonical};
-use peerage_types::time::HowLong;
+use peerage_types::time::HumanDuration;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig};
 use quinn_proto::TransportErrorCode;
 
-use super::ways::Way;
-use crate::wire::hello::GreetError;
+use super::candidates::DialCandidate;
+use crate::wire::hello::HelloError;
+use crate::wire::mtu::mtu_hint;
 use crate::wire::tls::Identity;
-use crate::wire::width::too_narrow;
 
 /// Delay before the next address is dialled in parallel.
 pub(crate) const STAGGER: Duration = Duration::from_millis(150);
@@ -30,11 +30,11 @@ pub(crate) const STAGGER: Duration = Duration::from_millis(150);
 pub trait Addresses: Send + Sync + 'static {
     /// Returns a node's addresses, best first; empty for an unknown node. A connection migrates to
     /// a better address once that address responds.
-    fn of(&self, peer: NodeId) -> Places;
+    fn of(&self, peer: NodeId) -> RosterAddrs;
 }
 
-impl<P: Into<Places>, F: Fn(NodeId) -> P + Send + Sync + 'static> Addresses for F {
-    fn of(&self, peer: NodeId) -> Places {
+impl<P: Into<RosterAddrs>, F: Fn(NodeId) -> P + Send + Sync + 'static> Addresses for F {
+    fn of(&self, peer: NodeId) -> RosterAddrs {
         self(peer).into()
     }
 }
@@ -53,9 +53,9 @@ pub enum DialError {
     NoAddress,
     /// The only address is a name that does not resolve on this host.
     #[error("{0} (see /etc/hosts and the DNS of this host)")]
-    Unresolved(Unresolved),
+    Unresolved(UnresolvedNameError),
     /// No address responded correctly.
-    #[error("no answer at {} within {after:.1?}", Tried(.tried))]
+    #[error("no answer at {} within {after:.1?}", AttemptsDisplay(.tried))]
     Unreachable {
         /// Each address or name, with its outcome.
         tried: Vec<(String, String)>,
@@ -64,7 +64,7 @@ pub enum DialError {
     },
     /// A host with a different key responded, and no other address reached the node. If that host
     /// is this node itself, the error is reported only if there was no other address.
-    #[error("{}", Found { at, found, is_self: *is_self })]
+    #[error("{}", WrongKeyDisplay { at, found, is_self: *is_self })]
     WrongKey {
         /// The path that was dialled.
         at: Path,
@@ -87,7 +87,7 @@ pub enum DialError {
     #[error("reached, but {0}")]
     NoHello(String),
     /// The node is in backoff after a failed dial.
-    #[error("not tried again for {}: {last}", HowLong(*.wait))]
+    #[error("not tried again for {}: {last}", HumanDuration(*.wait))]
     Resting {
         /// The remaining backoff.
         wait: Duration,
@@ -96,7 +96,7 @@ pub enum DialError {
     },
     /// The node has not been reached since this agent started, and too many dials to such nodes
     /// have failed recently.
-    #[error("never reached so far, and not tried again for {}", HowLong(*.wait))]
+    #[error("never reached so far, and not tried again for {}", HumanDuration(*.wait))]
     Unmet {
         /// The time until the next attempt is allowed.
         wait: Duration,
@@ -124,24 +124,24 @@ impl DialError {
     }
 }
 
-impl From<GreetError> for DialError {
-    fn from(error: GreetError) -> Self {
+impl From<HelloError> for DialError {
+    fn from(error: HelloError) -> Self {
         match error {
-            GreetError::Standalone => Self::Standalone,
-            GreetError::RefusedByPeer(refusal) => Self::Refused(refusal),
-            GreetError::RefusedHere(refusal) => Self::RefusedHere(refusal),
+            HelloError::Standalone => Self::Standalone,
+            HelloError::RefusedByPeer(refusal) => Self::Refused(refusal),
+            HelloError::RefusedHere(refusal) => Self::RefusedHere(refusal),
             other => Self::NoHello(other.to_string()),
         }
     }
 }
 
-struct Found<'a> {
+struct WrongKeyDisplay<'a> {
     at: &'a Path,
     found: &'a NodeId,
     is_self: bool,
 }
 
-impl std::fmt::Display for Found<'_> {
+impl std::fmt::Display for WrongKeyDisplay<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { at, found, is_self } = self;
         match is_self {
@@ -153,9 +153,9 @@ impl std::fmt::Display for Found<'_> {
     }
 }
 
-struct Tried<'a>(&'a [(String, String)]);
+struct AttemptsDisplay<'a>(&'a [(String, String)]);
 
-impl std::fmt::Display for Tried<'_> {
+impl std::fmt::Display for AttemptsDisplay<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (index, (address, error)) in self.0.iter().enumerate() {
             let comma = if index == 0 { "" } else { ", " };
@@ -167,11 +167,11 @@ impl std::fmt::Display for Tried<'_> {
 
 /// Timing of a dial race.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pace {
+pub(crate) struct DialTiming {
     /// Timeout for the whole race.
     pub(crate) timeout: Duration,
     /// Delay between the last direct address and the first relay.
-    pub(crate) detours_after: Duration,
+    pub(crate) relay_delay: Duration,
 }
 
 /// The endpoint and configuration for outgoing connections.
@@ -180,101 +180,107 @@ pub(crate) struct Dialler {
     pub(crate) endpoint: Endpoint,
     pub(crate) transport: Arc<TransportConfig>,
     /// Transport config for relay paths, which carry only minimum-size packets.
-    pub(crate) detour_transport: Arc<TransportConfig>,
+    pub(crate) relay_transport: Arc<TransportConfig>,
     pub(crate) identity: Identity,
     /// Resolves names to IP addresses.
     pub(crate) names: Resolver,
 }
 
 /// The result of trying one candidate.
-enum Step {
+enum AttemptOutcome {
     Connected(Connection),
     /// The name resolved to these addresses.
-    Led(Vec<SocketAddr>),
+    Resolved(Vec<SocketAddr>),
 }
 
 /// The state of a started candidate.
-enum Fate {
-    Open,
+enum CandidateState {
+    Pending,
     /// The name resolved to addresses, which become candidates themselves.
-    Led,
+    Resolved,
     Failed(DialError),
 }
 
 /// The state of a race over a node's candidates.
-struct Race {
+struct DialRace {
     /// Candidates that have not been started.
-    waiting: VecDeque<Way>,
+    waiting: VecDeque<DialCandidate>,
     /// How many more names may be looked up.
     names_left: usize,
-    begun: Vec<(Way, Fate)>,
+    begun: Vec<(DialCandidate, CandidateState)>,
 }
 
-impl Race {
-    fn over(ways: &[Way]) -> Self {
-        Self { waiting: ways.iter().cloned().collect(), names_left: NAMES_MAX, begun: Vec::new() }
+impl DialRace {
+    fn new(candidates: &[DialCandidate]) -> Self {
+        Self {
+            waiting: candidates.iter().cloned().collect(),
+            names_left: NAMES_MAX,
+            begun: Vec::new(),
+        }
     }
 
     /// Starts the next candidate. Skips duplicate addresses, and names beyond the lookup limit.
-    fn begin(&mut self) -> Option<(usize, Way)> {
-        while let Some(way) = self.waiting.pop_front() {
-            let is_new = match &way {
-                Way::Direct(address, _) => !self.has_begun(*address),
-                Way::Named(..) => self.names_left > 0,
-                Way::Detour(_) => true,
+    fn start_next(&mut self) -> Option<(usize, DialCandidate)> {
+        while let Some(candidate) = self.waiting.pop_front() {
+            let is_new = match &candidate {
+                DialCandidate::Direct(address, _) => !self.has_begun(*address),
+                DialCandidate::Named(..) => self.names_left > 0,
+                DialCandidate::Relay(_) => true,
             };
             if is_new {
-                self.names_left -= usize::from(matches!(way, Way::Named(..)));
-                self.begun.push((way.clone(), Fate::Open));
-                return Some((self.begun.len() - 1, way));
+                self.names_left -= usize::from(matches!(candidate, DialCandidate::Named(..)));
+                self.begun.push((candidate.clone(), CandidateState::Pending));
+                return Some((self.begun.len() - 1, candidate));
             }
         }
         None
     }
 
     fn has_begun(&self, address: SocketAddr) -> bool {
-        self.begun.iter().any(|(way, _)| match way {
-            Way::Direct(other, _) => canonical(*other) == canonical(address),
-            Way::Named(..) | Way::Detour(_) => false,
+        self.begun.iter().any(|(candidate, _)| match candidate {
+            DialCandidate::Direct(other, _) => canonical(*other) == canonical(address),
+            DialCandidate::Named(..) | DialCandidate::Relay(_) => false,
         })
     }
 
     /// Queues the addresses that a name resolved to, ahead of the other candidates.
-    fn led(&mut self, index: usize, to: Vec<SocketAddr>) {
-        let (way, fate) = &mut self.begun[index];
-        *fate = Fate::Led;
-        if let Way::Named(name, _) = way {
+    fn on_resolved(&mut self, index: usize, to: Vec<SocketAddr>) {
+        let (candidate, state) = &mut self.begun[index];
+        *state = CandidateState::Resolved;
+        if let DialCandidate::Named(name, _) = candidate {
             for address in to.into_iter().rev() {
-                self.waiting.push_front(Way::Direct(address, Some(name.clone())));
+                self.waiting.push_front(DialCandidate::Direct(address, Some(name.clone())));
             }
         }
     }
 
-    fn failed(&mut self, index: usize, error: DialError) {
-        self.begun[index].1 = Fate::Failed(error);
+    fn on_failed(&mut self, index: usize, error: DialError) {
+        self.begun[index].1 = CandidateState::Failed(error);
     }
 
     /// Invalidates the cached addresses of the resolved names after a failed race, since they may
     /// be stale.
-    fn doubt(&self, names: &Resolver) {
-        let led = self.begun.iter().filter(|(_, fate)| matches!(fate, Fate::Led));
-        for (way, _) in led {
-            if let Way::Named(name, _) = way {
-                names.doubt(name);
+    fn invalidate_names(&self, names: &Resolver) {
+        let led = self.begun.iter().filter(|(_, state)| matches!(state, CandidateState::Resolved));
+        for (candidate, _) in led {
+            if let DialCandidate::Named(name, _) = candidate {
+                names.report_unreachable(name);
             }
         }
     }
 
     /// Builds the error for a failed race.
-    fn failure(self, after: Duration) -> DialError {
+    fn into_error(self, after: Duration) -> DialError {
         let (mut tried, mut wrong, mut only) = (Vec::new(), None, None);
-        for (way, fate) in self.begun.into_iter().chain(self.waiting.into_iter().map(unbegun)) {
+        for (candidate, state) in
+            self.begun.into_iter().chain(self.waiting.into_iter().map(as_pending))
+        {
             // Synthetic relay addresses are of no use to an operator.
-            let Some(shown) = way.shown() else { continue };
-            match fate {
-                Fate::Led => {}
-                Fate::Open => tried.push((shown, silent(&way))),
-                Fate::Failed(error) => {
+            let Some(shown) = candidate.label() else { continue };
+            match state {
+                CandidateState::Resolved => {}
+                CandidateState::Pending => tried.push((shown, describe_pending(&candidate))),
+                CandidateState::Failed(error) => {
                     tried.push((shown, error.to_string()));
                     match &error {
                         DialError::WrongKey { is_self: false, .. } => wrong = Some(error),
@@ -298,15 +304,17 @@ impl Race {
     }
 }
 
-fn unbegun(way: Way) -> (Way, Fate) {
-    (way, Fate::Open)
+fn as_pending(candidate: DialCandidate) -> (DialCandidate, CandidateState) {
+    (candidate, CandidateState::Pending)
 }
 
 /// Describes a candidate that has no result yet.
-fn silent(way: &Way) -> String {
-    match way {
-        Way::Direct(address, _) => too_narrow(*address).unwrap_or_else(|| "silent".to_owned()),
-        Way::Named(..) | Way::Detour(_) => "not looked up yet".to_owned(),
+fn describe_pending(candidate: &DialCandidate) -> String {
+    match candidate {
+        DialCandidate::Direct(address, _) => {
+            mtu_hint(*address).unwrap_or_else(|| "silent".to_owned())
+        }
+        DialCandidate::Named(..) | DialCandidate::Relay(_) => "not looked up yet".to_owned(),
     }
 }
 
@@ -319,9 +327,10 @@ impl Dialler {
         alpn: &[u8],
         addresses: &[Address],
     ) -> Result<Connection, DialError> {
-        let ways = Way::to_each(&addresses[..addresses.len().min(ADDRESSES_MAX)]);
-        let pace = Pace { timeout: DIAL_TIMEOUT, detours_after: STAGGER };
-        self.race_over(peer, alpn, &ways, pace).await
+        let candidates =
+            DialCandidate::from_addresses(&addresses[..addresses.len().min(ADDRESSES_MAX)]);
+        let pace = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
+        self.race_over(peer, alpn, &candidates, pace).await
     }
 
     /// Like [`Self::race`], over arbitrary candidates: best first, relays last. A name is resolved
@@ -330,36 +339,36 @@ impl Dialler {
         &self,
         peer: NodeId,
         alpn: &[u8],
-        ways: &[Way],
-        pace: Pace,
+        candidates: &[DialCandidate],
+        pace: DialTiming,
     ) -> Result<Connection, DialError> {
-        if ways.is_empty() {
+        if candidates.is_empty() {
             return Err(DialError::NoAddress);
         }
         let started = tokio::time::Instant::now();
-        let mut race = Race::over(ways);
-        let mut after_a_detour = false;
+        let mut race = DialRace::new(candidates);
+        let mut relay_started = false;
         let mut attempts = FuturesUnordered::new();
-        attempts.extend(race.begin().map(|next| self.attempt(peer, alpn, next)));
+        attempts.extend(race.start_next().map(|next| self.attempt(peer, alpn, next)));
         let ended = tokio::time::timeout(pace.timeout, async {
             loop {
-                let is_detour = matches!(race.waiting.front(), Some(Way::Detour(_)));
+                let is_relay = matches!(race.waiting.front(), Some(DialCandidate::Relay(_)));
                 let stagger =
-                    if is_detour && !after_a_detour { pace.detours_after } else { STAGGER };
+                    if is_relay && !relay_started { pace.relay_delay } else { STAGGER };
                 let next = tokio::select! {
                     biased;
                     Some((index, result)) = attempts.next() => {
                         match result {
-                            Ok(Step::Connected(connection)) => return Some(connection),
-                            Ok(Step::Led(to)) => race.led(index, to),
-                            Err(error) => race.failed(index, error),
+                            Ok(AttemptOutcome::Connected(connection)) => return Some(connection),
+                            Ok(AttemptOutcome::Resolved(to)) => race.on_resolved(index, to),
+                            Err(error) => race.on_failed(index, error),
                         }
-                        race.begin()
+                        race.start_next()
                     }
-                    () = tokio::time::sleep(stagger), if !race.waiting.is_empty() => race.begin(),
+                    () = tokio::time::sleep(stagger), if !race.waiting.is_empty() => race.start_next(),
                     else => return None,
                 };
-                after_a_detour |= matches!(next, Some((_, Way::Detour(_))));
+                relay_started |= matches!(next, Some((_, DialCandidate::Relay(_))));
                 attempts.extend(next.map(|next| self.attempt(peer, alpn, next)));
             }
         })
@@ -367,8 +376,8 @@ impl Dialler {
         match ended {
             Ok(Some(reached)) => Ok(reached),
             Ok(None) | Err(_) => {
-                race.doubt(&self.names);
-                Err(race.failure(started.elapsed()))
+                race.invalidate_names(&self.names);
+                Err(race.into_error(started.elapsed()))
             }
         }
     }
@@ -377,34 +386,34 @@ impl Dialler {
         &self,
         peer: NodeId,
         alpn: &[u8],
-        (index, way): (usize, Way),
-    ) -> (usize, Result<Step, DialError>) {
-        let result = match &way {
-            Way::Direct(address, _) => {
+        (index, candidate): (usize, DialCandidate),
+    ) -> (usize, Result<AttemptOutcome, DialError>) {
+        let result = match &candidate {
+            DialCandidate::Direct(address, _) => {
                 let at = Path::Direct(canonical(*address));
                 self.handshake(peer, alpn, *address, at, &self.transport).await
             }
-            Way::Named(name, port) => {
+            DialCandidate::Named(name, port) => {
                 let found = self.names.resolve(name).await;
                 let led = found.map(|ips| ips.into_iter().map(|ip| (ip, *port).into()).collect());
-                return (index, led.map(Step::Led).map_err(DialError::Unresolved));
+                return (index, led.map(AttemptOutcome::Resolved).map_err(DialError::Unresolved));
             }
-            Way::Detour(detour) => {
-                let at = Path::Through(detour.through);
+            DialCandidate::Relay(relay_path) => {
+                let at = Path::Through(relay_path.through);
                 tokio::select! {
                     biased;
-                    () = detour.refused.notified() => {
+                    () = relay_path.refused.notified() => {
                         Err(DialError::Lost("the relay node cannot reach it".to_owned()))
                     }
                     result =
-                        self.handshake(peer, alpn, detour.address, at, &self.detour_transport) =>
+                        self.handshake(peer, alpn, relay_path.address, at, &self.relay_transport) =>
                     {
                         result
                     }
                 }
             }
         };
-        (index, result.map(Step::Connected))
+        (index, result.map(AttemptOutcome::Connected))
     }
 
     async fn handshake(
@@ -427,7 +436,7 @@ impl Dialler {
             .map_err(|e| unreachable(e.to_string()))?;
         connecting.await.map_err(|error| match wrong.get() {
             Some(wrong) => {
-                let is_self = self.identity.is_of(wrong.found);
+                let is_self = self.identity.is_self(wrong.found);
                 DialError::WrongKey { at, found: wrong.found, is_self }
             }
             None if is_full(&error) => DialError::Full,
@@ -450,7 +459,7 @@ mod tests {
 
     /// A seed that is at capacity must not be reported to a joiner as unreachable.
     #[test]
-    fn a_node_without_room_for_callers_is_told_apart_from_one_that_is_out_of_reach() {
+    fn full_node_is_distinguished_from_unreachable() {
         let closed = |error_code| {
             let close =
                 ConnectionClose { error_code, frame_type: None, reason: Default::default() };
@@ -460,12 +469,12 @@ mod tests {
         assert!(!is_full(&closed(TransportErrorCode::PROTOCOL_VIOLATION)));
         assert!(!is_full(&ConnectionError::TimedOut));
         let failure = |addresses: &[&str]| {
-            let way = |address: &&str| Way::Direct(address.parse().unwrap(), None);
-            let mut race = Race::over(&addresses.iter().map(way).collect::<Vec<_>>());
-            while let Some((index, _)) = race.begin() {
-                race.failed(index, DialError::Full);
+            let candidate = |address: &&str| DialCandidate::Direct(address.parse().unwrap(), None);
+            let mut race = DialRace::new(&addresses.iter().map(candidate).collect::<Vec<_>>());
+            while let Some((index, _)) = race.start_next() {
+                race.on_failed(index, DialError::Full);
             }
-            race.failure(Duration::from_secs(1))
+            race.into_error(Duration::from_secs(1))
         };
         assert!(matches!(failure(&["10.0.0.1:1"]), DialError::Full));
         let of_two = failure(&["10.0.0.1:1", "10.0.0.2:1"]);

@@ -1,5 +1,5 @@
 //! Candidate paths to a node, and the staggered race that dials them.
 
-pub(super) mod detour;
+pub(super) mod candidates;
 pub(super) mod dial;
-pub(super) mod ways;
+pub(super) mod relay;

@@ -4,32 +4,34 @@
 //! through. `ack_state` tracks the peer's ACKs. `router` dispatches incoming data, and `limits`
 //! enforces per-peer concurrency limits. `stats` defines the mesh's events and counters.
 
-pub(super) mod bulk;
+pub(super) mod ack_state;
+pub(super) mod black_hole;
+pub(super) mod limits;
 pub(super) mod outbox;
-pub(super) mod report;
 pub(super) mod router;
-pub(super) mod shares;
-pub(super) mod watch;
+pub(super) mod stats;
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use peerage_cluster::mesh::{Condition, Path, Standing};
-use peerage_cluster::wire::{CloseCode, Hello, StreamKind, cut};
+use peerage_cluster::mesh::{Condition, ConnectionRank, Path};
+use peerage_cluster::wire::{CloseCode, Hello, StreamKind, truncate_message};
 use peerage_types::id::NodeId;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use self::bulk::{ALONE_BYTES_MAX, Bulk, SMALL_BYTES_MAX, see_through, send_alone};
-use self::outbox::{OUTBOX_BYTES_MAX, Outbox, Put, write_frames};
-use self::report::{Counters, DisconnectReason, PeerStatus};
-use self::router::detach;
-use self::watch::Watch;
-use super::paths::detour::Detours;
+use self::ack_state::AckState;
+use self::black_hole::{
+    BlackHoleState, FALLBACK_BYTES_MAX, SMALL_BYTES_MAX, send_small, wait_acked_or_cancel,
+};
+use self::outbox::{EnqueueOutcome, OUTBOX_BYTES_MAX, Outbox, write_frames};
+use self::router::poll_or_spawn;
+use self::stats::{Counters, DisconnectReason, PeerStatus};
+use super::paths::relay::RelayPaths;
+use super::wire::congestion_observer::AckObserver;
 use super::wire::frames::{OpenError, kind_byte};
-use super::wire::gauge::Gauge;
-use super::wire::hello::Greeted;
+use super::wire::hello::HelloOutcome;
 use super::wire::tls::connection_name;
 
 /// Maximum number of in-flight messages per peer. More are dropped.
@@ -39,7 +41,7 @@ pub(super) const MESSAGES_OUT_MAX: usize = 32;
 pub(super) const PACKETS_OUT_MAX: usize = 64;
 
 /// Stream priority of relay packets: below messages and sessions, which have priority 0.
-const CARRIED_PRIORITY: i32 = -1;
+const RELAY_PRIORITY: i32 = -1;
 
 pub(super) struct Peer {
     pub(super) id: NodeId,
@@ -53,12 +55,12 @@ pub(super) struct Peer {
     /// The id of the connection that the dialler is replacing with this one.
     pub(super) supersedes: Option<u64>,
     /// ACK tracking for this connection.
-    pub(super) watch: Watch,
+    pub(super) ack_state: AckState,
     /// Whether large data gets through to the peer.
-    pub(super) bulk: Arc<Bulk>,
+    pub(super) black_hole: Arc<BlackHoleState>,
     clock_ahead_ms: Option<i64>,
     counters: Arc<Counters>,
-    detours: Arc<Detours>,
+    relays: Arc<RelayPaths>,
     messages: Arc<Semaphore>,
     packets: Arc<Semaphore>,
     outbox: Arc<Outbox>,
@@ -70,27 +72,27 @@ impl Peer {
     pub(super) fn new(
         id: NodeId,
         connection: Connection,
-        greeted: Greeted,
+        greeted: HelloOutcome,
         dialled: bool,
         counters: Arc<Counters>,
-        detours: Arc<Detours>,
+        relays: Arc<RelayPaths>,
     ) -> Self {
-        if let Some(gauge) = Gauge::of(&connection) {
-            gauge.forget();
+        if let Some(gauge) = AckObserver::of(&connection) {
+            gauge.clear_unacked();
         }
         Self {
             id,
             name: connection_name(&connection),
-            watch: Watch::of(&connection),
+            ack_state: AckState::new(&connection),
             connection,
             hello: greeted.hello,
             dialled,
             since: Instant::now(),
             supersedes: greeted.supersedes,
-            bulk: Arc::default(),
+            black_hole: Arc::default(),
             clock_ahead_ms: greeted.clock_ahead_ms,
             counters,
-            detours,
+            relays,
             messages: Arc::new(Semaphore::new(MESSAGES_OUT_MAX)),
             packets: Arc::new(Semaphore::new(PACKETS_OUT_MAX)),
             outbox: Arc::default(),
@@ -103,14 +105,14 @@ impl Peer {
         Condition {
             path: self.path(),
             dialled: self.dialled,
-            is_doubted: self.is_doubted(),
-            is_stalled: self.bulk.stalled_since().is_some(),
+            is_doubted: self.is_suspect(),
+            is_stalled: self.black_hole.stalled_since().is_some(),
         }
     }
 
     /// Returns the attributes that decide between duplicate connections. `own` is this node's id.
-    pub(super) fn standing(&self, own: NodeId) -> Standing {
-        Standing {
+    pub(super) fn precedence_info(&self, own: NodeId) -> ConnectionRank {
+        ConnectionRank {
             boot: self.hello.boot,
             dialler: if self.dialled { own } else { self.id },
             is_direct: self.path().is_direct(),
@@ -132,15 +134,15 @@ impl Peer {
 
     /// Sends a small payload on its own stream while large data is held back. Returns `false` if it
     /// is too large or another send is in flight.
-    fn send_alone(&self, kind: StreamKind, bytes: Bytes) -> bool {
-        if bytes.len() > ALONE_BYTES_MAX {
+    fn try_send_small(&self, kind: StreamKind, bytes: Bytes) -> bool {
+        if bytes.len() > FALLBACK_BYTES_MAX {
             return false;
         }
-        let Some(turn) = self.bulk.try_turn() else { return false };
-        let (connection, bulk) = (self.connection.clone(), self.bulk.clone());
-        detach(async move {
+        let Some(turn) = self.black_hole.try_lock_send() else { return false };
+        let (connection, black_hole) = (self.connection.clone(), self.black_hole.clone());
+        poll_or_spawn(async move {
             let _turn = turn;
-            if !send_alone(&connection, &bulk, kind, bytes).await {
+            if !send_small(&connection, &black_hole, kind, bytes).await {
                 tracing::debug!(?kind, "something small did not arrive");
             }
         });
@@ -150,8 +152,8 @@ impl Peer {
     /// Sends a message on its own stream, or drops it if too many are in flight. While large data
     /// is held back, only one small message is sent at a time and all others are dropped.
     pub(super) fn send_message(&self, kind: StreamKind, bytes: Bytes) {
-        if self.bulk.is_held() {
-            let is_sent = self.send_alone(kind, bytes);
+        if self.black_hole.is_held() {
+            let is_sent = self.try_send_small(kind, bytes);
             let count =
                 if is_sent { &self.counters.messages_out } else { &self.counters.messages_dropped };
             return count.add(1);
@@ -161,8 +163,8 @@ impl Peer {
             return self.counters.messages_dropped.add(1);
         };
         self.counters.messages_out.add(1);
-        let (connection, bulk) = (self.connection.clone(), self.bulk.clone());
-        detach(async move {
+        let (connection, black_hole) = (self.connection.clone(), self.black_hole.clone());
+        poll_or_spawn(async move {
             let mut permit = Some(permit);
             let sent: Result<(), OpenError> = async {
                 let mut stream = connection.open_uni().await?;
@@ -172,7 +174,7 @@ impl Peer {
                 if !is_large {
                     permit.take();
                 }
-                see_through(stream, &bulk).await;
+                wait_acked_or_cancel(stream, &black_hole).await;
                 Ok(())
             }
             .await;
@@ -183,9 +185,9 @@ impl Peer {
     }
 
     /// Sends a relay message. Drops it and returns `false` if too many are in flight.
-    pub(super) fn send_detour(&self, message: Vec<u8>) -> bool {
-        if self.bulk.is_held() {
-            let is_sent = self.send_alone(StreamKind::Detour, message.into());
+    pub(super) fn send_relay_message(&self, message: Vec<u8>) -> bool {
+        if self.black_hole.is_held() {
+            let is_sent = self.try_send_small(StreamKind::Detour, message.into());
             if !is_sent {
                 self.counters.carried_dropped.add(1);
             }
@@ -195,18 +197,18 @@ impl Peer {
             self.counters.carried_dropped.add(1);
             return false;
         };
-        let (connection, bulk) = (self.connection.clone(), self.bulk.clone());
-        detach(async move {
+        let (connection, black_hole) = (self.connection.clone(), self.black_hole.clone());
+        poll_or_spawn(async move {
             let _permit = permit;
             let Ok(mut stream) = connection.open_uni().await else { return };
-            let _ = stream.set_priority(CARRIED_PRIORITY);
+            let _ = stream.set_priority(RELAY_PRIORITY);
             let mut chunks = [kind_byte(StreamKind::Detour), message.into()];
             if stream.write_all_chunks(&mut chunks).await.is_ok() {
                 let _ = stream.finish();
             }
             // Hold the permit until the packet is acknowledged, to bound the data in flight to a
             // slow peer.
-            see_through(stream, &bulk).await;
+            wait_acked_or_cancel(stream, &black_hole).await;
         });
         true
     }
@@ -214,19 +216,19 @@ impl Peer {
     /// Returns the current path. The path of an inbound connection changes when the peer's address
     /// changes.
     pub(super) fn path(&self) -> Path {
-        self.detours.path(self.connection.remote_address())
+        self.relays.path(self.connection.remote_address())
     }
 
     /// Whether relay packets may be sent to this peer: it supports relaying, is connected directly,
     /// is responsive and has no MTU black hole.
-    pub(super) fn may_carry(&self) -> bool {
-        let is_sound = !self.is_doubted() && !self.bulk.is_held();
+    pub(super) fn can_relay(&self) -> bool {
+        let is_sound = !self.is_suspect() && !self.black_hole.is_held();
         self.hello.carries && self.path().is_direct() && is_sound
     }
 
     /// Whether an ACK timeout has occurred with no ACK since.
-    pub(super) fn is_doubted(&self) -> bool {
-        self.watch.is_in_doubt()
+    pub(super) fn is_suspect(&self) -> bool {
+        self.ack_state.is_suspect()
     }
 
     /// Returns the bytes that are queued in the outbox or being written.
@@ -238,21 +240,21 @@ impl Peer {
     /// held back, only small frames are queued, up to a low limit. A full outbox also closes the
     /// connection.
     pub(super) fn push(&self, frame: Bytes) -> bool {
-        if self.bulk.is_held() && !self.outbox.has_room_for_small(&frame) {
+        if self.black_hole.is_held() && !self.outbox.can_queue_small(&frame) {
             self.counters.frames_dropped.add(1);
             return false;
         }
         match self.outbox.put(frame) {
-            Put::Queued => self.outbox.wake(),
-            Put::First => {
+            EnqueueOutcome::Queued => self.outbox.wake(),
+            EnqueueOutcome::First => {
                 tokio::spawn(write_frames(
                     self.connection.clone(),
                     self.outbox.clone(),
-                    self.bulk.clone(),
+                    self.black_hole.clone(),
                     self.counters.clone(),
                 ));
             }
-            Put::Full => {
+            EnqueueOutcome::Full => {
                 self.counters.overruns.add(1);
                 self.counters.frames_dropped.add(1);
                 let message = format!("{OUTBOX_BYTES_MAX} bytes wait to be taken");
@@ -275,9 +277,9 @@ impl Peer {
         Ok((send, recv))
     }
 
-    /// Closes the connection with a code and a message truncated by [`cut`]. Unsent data is lost.
+    /// Closes the connection with a code and a message truncated by [`truncate_message`]. Unsent data is lost.
     pub(super) fn close(&self, code: CloseCode, message: &str) {
-        let message = cut(message);
+        let message = truncate_message(message);
         // Keep the first reason.
         let _ = self.closed_with.set((code, message.to_owned()));
         self.connection.close(VarInt::from_u32(code.number()), message.as_bytes());
@@ -311,7 +313,7 @@ impl Peer {
             peer: self.id,
             path: self.path(),
             remote: self.connection.remote_address(),
-            doubted: self.is_doubted(),
+            doubted: self.is_suspect(),
             local: self.connection.local_ip().map(|ip| ip.to_canonical()),
             rtt: self.connection.rtt(),
             age: self.since.elapsed(),
@@ -320,7 +322,7 @@ impl Peer {
             clock_ahead_ms: self.clock_ahead_ms,
             dialled: self.dialled,
             outbox_bytes: self.outbox.bytes(),
-            stalled: self.bulk.stalled_since().map(|since| since.elapsed()),
+            stalled: self.black_hole.stalled_since().map(|since| since.elapsed()),
         }
     }
 }

@@ -9,8 +9,10 @@ use peerage_cluster::wire::{CloseCode, StreamKind};
 use quinn::{Connection, ConnectionError, SendStream, WriteError};
 use tokio::sync::Notify;
 
-use super::bulk::{ALONE_BYTES_MAX, ALONE_WAITING_MAX, Bulk, send_alone, take_back};
-use super::report::Counters;
+use super::black_hole::{
+    BlackHoleState, FALLBACK_BYTES_MAX, FALLBACK_QUEUE_BYTES_MAX, cancel_stream, send_small,
+};
+use super::stats::Counters;
 use crate::wire::frames::{OpenError, PREFIX_BYTES, kind_byte, put_frame};
 
 /// Maximum bytes in one peer's outbox. A peer that falls further behind is better served by
@@ -26,12 +28,12 @@ const PUSH_PRIORITY: i32 = 1;
 /// Frames that wait for the push stream.
 #[derive(Default)]
 pub(crate) struct Outbox {
-    queue: Mutex<Queue>,
+    queue: Mutex<OutboxQueue>,
     more: Notify,
 }
 
 #[derive(Default)]
-struct Queue {
+struct OutboxQueue {
     frames: VecDeque<Bytes>,
     /// Bytes in `frames` and in the current write, including length prefixes. At most
     /// [`OUTBOX_BYTES_MAX`].
@@ -39,7 +41,7 @@ struct Queue {
     has_writer: bool,
 }
 
-pub(crate) enum Put {
+pub(crate) enum EnqueueOutcome {
     /// Queued; the writer task is running.
     Queued,
     /// Queued; the caller must start the writer task.
@@ -50,27 +52,31 @@ pub(crate) enum Put {
 
 impl Outbox {
     /// Queues a frame unless the outbox is full.
-    pub(crate) fn put(&self, frame: Bytes) -> Put {
+    pub(crate) fn put(&self, frame: Bytes) -> EnqueueOutcome {
         let mut queue = self.lock();
         let size = PREFIX_BYTES + frame.len();
         if queue.bytes + size > OUTBOX_BYTES_MAX {
-            return Put::Full;
+            return EnqueueOutcome::Full;
         }
         queue.bytes += size;
         queue.frames.push_back(frame);
-        if std::mem::replace(&mut queue.has_writer, true) { Put::Queued } else { Put::First }
+        if std::mem::replace(&mut queue.has_writer, true) {
+            EnqueueOutcome::Queued
+        } else {
+            EnqueueOutcome::First
+        }
     }
 
     /// Whether the frame may be queued while large data is held back: it is small and within the
     /// queue limit.
-    pub(crate) fn has_room_for_small(&self, frame: &Bytes) -> bool {
+    pub(crate) fn can_queue_small(&self, frame: &Bytes) -> bool {
         let size = PREFIX_BYTES + frame.len();
-        size <= ALONE_BYTES_MAX && self.bytes() + size <= ALONE_WAITING_MAX
+        size <= FALLBACK_BYTES_MAX && self.bytes() + size <= FALLBACK_QUEUE_BYTES_MAX
     }
 
     /// Moves queued frames into `buffer`: at least one, and more up to `most` bytes. Returns their
     /// number.
-    fn batch(&self, buffer: &mut BytesMut, most: usize) -> u64 {
+    fn take_batch(&self, buffer: &mut BytesMut, most: usize) -> u64 {
         let mut queue = self.lock();
         let mut count = 0;
         while let Some(frame) = queue.frames.pop_front() {
@@ -89,7 +95,7 @@ impl Outbox {
     }
 
     /// Waits until there may be more frames. Fails if the connection closes.
-    async fn comes(&self, connection: &Connection) -> Result<(), ConnectionError> {
+    async fn wait_for_frames(&self, connection: &Connection) -> Result<(), ConnectionError> {
         tokio::select! {
             () = self.more.notified() => Ok(()),
             error = connection.closed() => Err(error),
@@ -101,7 +107,7 @@ impl Outbox {
         self.more.notify_one();
     }
 
-    fn written(&self, count: usize) {
+    fn mark_written(&self, count: usize) {
         self.lock().bytes -= count;
     }
 
@@ -112,7 +118,7 @@ impl Outbox {
         let (before, mut kept) = (queue.frames.len(), 0);
         queue.frames.retain(|frame| {
             let size = PREFIX_BYTES + frame.len();
-            let keeps = size <= ALONE_BYTES_MAX && kept + size <= ALONE_WAITING_MAX;
+            let keeps = size <= FALLBACK_BYTES_MAX && kept + size <= FALLBACK_QUEUE_BYTES_MAX;
             kept += if keeps { size } else { 0 };
             keeps
         });
@@ -125,7 +131,7 @@ impl Outbox {
         self.lock().bytes
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, OutboxQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -139,15 +145,15 @@ async fn write(
     stream.write_chunk(kind_byte(StreamKind::Push)).await?;
     let mut buffer = BytesMut::new();
     loop {
-        outbox.batch(&mut buffer, BATCH_BYTES);
+        outbox.take_batch(&mut buffer, BATCH_BYTES);
         if buffer.is_empty() {
-            outbox.comes(connection).await?;
+            outbox.wait_for_frames(connection).await?;
             continue;
         }
         let batch = buffer.split().freeze();
         let size = batch.len();
         stream.write_chunk(batch).await?;
-        outbox.written(size);
+        outbox.mark_written(size);
     }
 }
 
@@ -157,26 +163,26 @@ async fn write(
 async fn write_small(
     connection: &Connection,
     outbox: &Outbox,
-    bulk: &Bulk,
+    black_hole: &BlackHoleState,
     counters: &Counters,
 ) -> Result<(), OpenError> {
     let mut buffer = BytesMut::new();
-    while bulk.is_held() {
+    while black_hole.is_held() {
         if outbox.is_empty() {
             tokio::select! {
-                () = bulk.released() => {}
-                come = outbox.comes(connection) => come?,
+                () = black_hole.wait_released() => {}
+                come = outbox.wait_for_frames(connection) => come?,
             }
             continue;
         }
-        let _turn = bulk.turn().await;
-        let count = outbox.batch(&mut buffer, ALONE_BYTES_MAX);
+        let _turn = black_hole.lock_send().await;
+        let count = outbox.take_batch(&mut buffer, FALLBACK_BYTES_MAX);
         let batch = buffer.split().freeze();
         let size = batch.len();
-        if !send_alone(connection, bulk, StreamKind::Push, batch).await {
+        if !send_small(connection, black_hole, StreamKind::Push, batch).await {
             counters.frames_dropped.add(count);
         }
-        outbox.written(size);
+        outbox.mark_written(size);
         if let Some(error) = connection.close_reason() {
             return Err(error.into());
         }
@@ -190,21 +196,21 @@ async fn write_small(
 pub(crate) async fn write_frames(
     connection: Connection,
     outbox: Arc<Outbox>,
-    bulk: Arc<Bulk>,
+    black_hole: Arc<BlackHoleState>,
     counters: Arc<Counters>,
 ) {
     let written: Result<Infallible, OpenError> = async {
         loop {
-            write_small(&connection, &outbox, &bulk, &counters).await?;
+            write_small(&connection, &outbox, &black_hole, &counters).await?;
             let mut stream = connection.open_uni().await?;
             let _ = stream.set_priority(PUSH_PRIORITY);
             let held = tokio::select! {
                 biased;
-                () = bulk.held() => Ok(()),
+                () = black_hole.wait_held() => Ok(()),
                 Err(error) = write(&connection, &outbox, &mut stream) => Err(error),
             };
             held?;
-            take_back(&mut stream);
+            cancel_stream(&mut stream);
             counters.frames_dropped.add(outbox.keep_small());
         }
     }

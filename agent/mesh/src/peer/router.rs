@@ -18,19 +18,19 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 
-use super::report::Counters;
-use super::shares::Shares;
-use crate::door::JoinDoor;
+use super::limits::PerPeerLimits;
+use super::stats::Counters;
+use crate::preauth::PendingJoin;
 use crate::wire::frames::{FrameError, read_frame};
 
 /// How long a message may take from its first byte to its last.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of permits for unprocessed push frames per peer, across all its connections. A frame
-/// takes one permit, plus one per [`PLACE_BYTES`]. Further frames wait on the peer's own
+/// takes one permit, plus one per [`BYTES_PER_PERMIT`]. Further frames wait on the peer's own
 /// connections, so slow frames do not block other peers.
-const PLACES_EACH: usize = 16;
-const PLACE_BYTES: usize = 128 * 1024;
+const PERMITS_PER_PEER: usize = 16;
+const BYTES_PER_PERMIT: usize = 128 * 1024;
 
 /// A datagram from a peer. Datagrams may be lost, duplicated or reordered.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ pub struct IncomingJoin {
     /// The remote address.
     pub remote: SocketAddr,
     /// The connection's pre-authentication slot.
-    pub at_door: JoinDoor,
+    pub at_door: PendingJoin,
 }
 
 /// Maps stream kinds to the tasks that serve them. All kinds must be registered before the mesh
@@ -99,7 +99,7 @@ pub struct IncomingJoin {
 #[derive(Debug)]
 pub struct Router {
     /// Per-peer limits for push frames.
-    places: Shares,
+    frame_limits: PerPeerLimits,
     datagrams: Option<mpsc::Sender<Datagram>>,
     messages: HashMap<StreamKind, mpsc::Sender<Message>>,
     frames: HashMap<StreamKind, mpsc::Sender<Frame>>,
@@ -110,7 +110,7 @@ pub struct Router {
 impl Default for Router {
     fn default() -> Self {
         Self {
-            places: Shares::new(PLACES_EACH),
+            frame_limits: PerPeerLimits::new(PERMITS_PER_PEER),
             datagrams: None,
             messages: HashMap::new(),
             frames: HashMap::new(),
@@ -178,21 +178,27 @@ pub(crate) async fn deliver(
     router: Arc<Router>,
     counters: Arc<Counters>,
 ) -> ConnectionError {
-    let places = router.places.of(from);
-    let inbound = Inbound { connection: connection.clone(), from, router, counters, places };
+    let places = router.frame_limits.for_peer(from);
+    let inbound = InboundDispatcher {
+        connection: connection.clone(),
+        from,
+        router,
+        counters,
+        frame_permits: places,
+    };
     loop {
         tokio::select! {
             biased;
             datagram = connection.read_datagram() => match datagram {
-                Ok(bytes) => inbound.datagram(bytes),
+                Ok(bytes) => inbound.handle_datagram(bytes),
                 Err(error) => return error,
             },
             stream = connection.accept_uni() => match stream {
-                Ok(recv) => detach(inbound.clone().uni(recv)),
+                Ok(recv) => poll_or_spawn(inbound.clone().handle_uni_stream(recv)),
                 Err(error) => return error,
             },
             stream = connection.accept_bi() => match stream {
-                Ok((send, recv)) => detach(inbound.clone().bi(send, recv)),
+                Ok((send, recv)) => poll_or_spawn(inbound.clone().handle_bi_stream(send, recv)),
                 Err(error) => return error,
             },
         }
@@ -201,7 +207,7 @@ pub(crate) async fn deliver(
 
 /// Polls a future once and spawns it only if it is pending. Most messages are already complete and
 /// need no task.
-pub(crate) fn detach(future: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn poll_or_spawn(future: impl Future<Output = ()> + Send + 'static) {
     let mut future = Box::pin(future);
     if future.as_mut().now_or_never().is_none() {
         tokio::spawn(future);
@@ -209,17 +215,17 @@ pub(crate) fn detach(future: impl Future<Output = ()> + Send + 'static) {
 }
 
 #[derive(Clone)]
-struct Inbound {
+struct InboundDispatcher {
     connection: Connection,
     from: NodeId,
     router: Arc<Router>,
     counters: Arc<Counters>,
     /// The peer's permits for push frames.
-    places: Arc<Semaphore>,
+    frame_permits: Arc<Semaphore>,
 }
 
-impl Inbound {
-    fn datagram(&self, bytes: Bytes) {
+impl InboundDispatcher {
+    fn handle_datagram(&self, bytes: Bytes) {
         self.counters.datagrams_in.add(1);
         let datagram = Datagram { from: self.from, bytes };
         let sent = self.router.datagrams.as_ref().map(|queue| queue.try_send(datagram));
@@ -228,7 +234,7 @@ impl Inbound {
         }
     }
 
-    async fn uni(self, mut recv: RecvStream) {
+    async fn handle_uni_stream(self, mut recv: RecvStream) {
         let kind = match timeout(MESSAGE_TIMEOUT, recv.read_u8()).await {
             Ok(Ok(byte)) => StreamKind::from_byte(byte),
             Ok(Err(_)) => return,
@@ -238,16 +244,21 @@ impl Inbound {
             return stop(&mut recv, StreamCode::UnknownKind);
         };
         if let Some(queue) = self.router.messages.get(&kind) {
-            self.message(kind, queue, recv).await;
+            self.receive_message(kind, queue, recv).await;
         } else if let Some(queue) = self.router.frames.get(&kind) {
-            self.frames(kind, queue, recv).await;
+            self.receive_frames(kind, queue, recv).await;
         } else {
             stop(&mut recv, StreamCode::UnknownKind);
         }
     }
 
-    async fn message(&self, kind: StreamKind, queue: &mpsc::Sender<Message>, mut recv: RecvStream) {
-        match timeout(MESSAGE_TIMEOUT, rest(&mut recv, kind.frame_bytes_max())).await {
+    async fn receive_message(
+        &self,
+        kind: StreamKind,
+        queue: &mpsc::Sender<Message>,
+        mut recv: RecvStream,
+    ) {
+        match timeout(MESSAGE_TIMEOUT, read_rest(&mut recv, kind.frame_bytes_max())).await {
             Ok(Ok(Some(bytes))) => {
                 self.counters.messages_in.add(1);
                 if queue.try_send(Message { from: self.from, bytes }).is_err() {
@@ -260,13 +271,18 @@ impl Inbound {
         }
     }
 
-    async fn frames(&self, kind: StreamKind, queue: &mpsc::Sender<Frame>, mut recv: RecvStream) {
+    async fn receive_frames(
+        &self,
+        kind: StreamKind,
+        queue: &mpsc::Sender<Frame>,
+        mut recv: RecvStream,
+    ) {
         loop {
             match read_frame(&mut recv, kind.frame_bytes_max()).await {
                 Ok(Some(bytes)) => {
                     self.counters.frames_in.add(1);
-                    let count = (1 + bytes.len() / PLACE_BYTES).min(PLACES_EACH) as u32;
-                    let place = self.places.clone().acquire_many_owned(count).await;
+                    let count = (1 + bytes.len() / BYTES_PER_PERMIT).min(PERMITS_PER_PEER) as u32;
+                    let place = self.frame_permits.clone().acquire_many_owned(count).await;
                     let Ok(place) = place else { return };
                     if queue.send(Frame { from: self.from, bytes, place }).await.is_err() {
                         return stop(&mut recv, StreamCode::UnknownKind);
@@ -284,7 +300,7 @@ impl Inbound {
         }
     }
 
-    async fn bi(self, mut send: SendStream, mut recv: RecvStream) {
+    async fn handle_bi_stream(self, mut send: SendStream, mut recv: RecvStream) {
         let kind = match timeout(MESSAGE_TIMEOUT, recv.read_u8()).await {
             Ok(Ok(byte)) => StreamKind::from_byte(byte),
             Ok(Err(_)) => return,
@@ -297,7 +313,7 @@ impl Inbound {
         // Reserve queue capacity first: dropping a receive stream would stop it without our error
         // code.
         match queue.try_reserve() {
-            Ok(room) => room.send(Session { from: self.from, send, recv }),
+            Ok(reservation) => reservation.send(Session { from: self.from, send, recv }),
             Err(_) => {
                 self.counters.sessions_refused.add(1);
                 let _ = send.reset(StreamCode::Busy.number().into());
@@ -313,7 +329,7 @@ impl Inbound {
 /// two must not be mixed on one stream (quinn-proto 0.11.19): after a duplicated packet it returns
 /// bytes that were already read, which corrupts the message and overflows quinn's byte count when
 /// the stream is dropped.
-async fn rest(recv: &mut RecvStream, bound: usize) -> Result<Option<Bytes>, ReadError> {
+async fn read_rest(recv: &mut RecvStream, bound: usize) -> Result<Option<Bytes>, ReadError> {
     let mut whole = BytesMut::new();
     while let Some(chunk) = recv.read_chunk(bound + 1 - whole.len(), true).await? {
         whole.extend_from_slice(&chunk.bytes);

@@ -13,13 +13,13 @@ use quinn::{Connection, Incoming, ServerConfig, VarInt};
 use tokio::time::timeout;
 
 use super::Pool;
-use crate::door::{Door, Open, Place};
 use crate::peer::Peer;
 use crate::peer::router::IncomingJoin;
+use crate::preauth::{PreauthGuard, PreauthLimiter, PreauthPermit};
 use crate::wire::endpoint::{
-    Accepting, RECEIVE_WINDOW_BYTES, SESSIONS_PER_PEER_MAX, STREAMS_IN_PER_PEER_MAX,
+    AcceptConfig, RECEIVE_WINDOW_BYTES, SESSIONS_PER_PEER_MAX, STREAMS_IN_PER_PEER_MAX,
 };
-use crate::wire::hello::{GreetError, HELLO_TIMEOUT, welcome};
+use crate::wire::hello::{HELLO_TIMEOUT, HelloError, accept_hello};
 use crate::wire::tls;
 
 /// Maximum total number of connections, including non-members.
@@ -32,27 +32,27 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept(pool: Arc<Pool>, accepting: Accepting) {
-    let door = Arc::new(Door::new());
+pub(crate) async fn accept(pool: Arc<Pool>, accepting: AcceptConfig) {
+    let limiter = Arc::new(PreauthLimiter::new());
     let endpoint = pool.dialler.endpoint.clone();
     while let Some(incoming) = endpoint.accept().await {
         let address = canonical(incoming.remote_address()).ip();
         let is_proven = incoming.remote_address_validated();
-        if !is_proven && door.is_crowded(address) && incoming.may_retry() {
+        if !is_proven && limiter.is_crowded(address) && incoming.may_retry() {
             // `may_retry` was checked above, so this cannot fail.
             let _ = incoming.retry();
             continue;
         }
-        let room = endpoint.open_connections() < CONNECTIONS_MAX;
+        let has_capacity = endpoint.open_connections() < CONNECTIONS_MAX;
         // Only members can send packets through a relay.
-        let is_detour = pool.detours.at(incoming.remote_address()).is_some();
-        let is_members = || is_detour || pool.gate.is_members(address);
-        match door.enter(address, is_members).filter(|_| room) {
-            Some((place, open)) => {
+        let is_relayed = pool.relays.by_address(incoming.remote_address()).is_some();
+        let is_members = || is_relayed || pool.gate.is_member_address(address);
+        match limiter.enter(address, is_members).filter(|_| has_capacity) {
+            Some((permit, open)) => {
                 pool.counters.handshakes_in.add(1);
-                let settings = accepting.one(open.clone());
+                let settings = accepting.for_connection(open.clone());
                 let handshake =
-                    handshake(pool.clone(), door.clone(), incoming, settings, place, open);
+                    handshake(pool.clone(), limiter.clone(), incoming, settings, permit, open);
                 tokio::spawn(handshake);
             }
             None => {
@@ -66,50 +66,60 @@ pub(crate) async fn accept(pool: Arc<Pool>, accepting: Accepting) {
 
 async fn handshake(
     pool: Arc<Pool>,
-    door: Arc<Door>,
+    limiter: Arc<PreauthLimiter>,
     incoming: Incoming,
     settings: Arc<ServerConfig>,
-    place: Place,
-    open: Arc<Open>,
+    permit: PreauthPermit,
+    open: Arc<PreauthGuard>,
 ) {
     let remote = canonical(incoming.remote_address());
     let connecting = async { incoming.accept_with(settings)?.await };
-    let connected = place.hold(timeout(HANDSHAKE_TIMEOUT, connecting));
+    let connected = permit.run_until_evicted(timeout(HANDSHAKE_TIMEOUT, connecting));
     let connection = match connected.await {
         Some(Ok(Ok(connection))) => connection,
         Some(Ok(Err(error))) => return tracing::debug!(%remote, %error, "a handshake failed"),
         Some(Err(_)) => return tracing::debug!(%remote, "a handshake took too long"),
-        None => return tracing::debug!(%remote, "a handshake was evicted in favour of another source"),
+        None => {
+            return tracing::debug!(%remote, "a handshake was evicted in favour of another source");
+        }
     };
     let Some(peer) = tls::peer_of(&connection) else {
         return connection.close(CloseCode::Protocol.number().into(), b"no key was shown");
     };
     match tls::alpn_of(&connection).as_deref() {
-        Some(ALPN_MEMBER) => member(&pool, connection, peer, place, &open).await,
+        Some(ALPN_MEMBER) => accept_member(&pool, connection, peer, permit, &open).await,
         Some(ALPN_JOIN) => {
-            drop(place);
-            join(&pool, &door, connection, peer, open).await;
+            drop(permit);
+            accept_join(&pool, &limiter, connection, peer, open).await;
         }
         _ => connection.close(CloseCode::Protocol.number().into(), b"no protocol was agreed"),
     }
 }
 
 /// Raises the flow-control limits of an accepted peer to those of a member.
-fn trust(connection: &Connection) {
+fn raise_limits(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES));
     connection.set_max_concurrent_bi_streams(SESSIONS_PER_PEER_MAX.into());
     connection.set_max_concurrent_uni_streams(STREAMS_IN_PER_PEER_MAX.into());
 }
 
-async fn member(pool: &Arc<Pool>, connection: Connection, peer: NodeId, place: Place, open: &Open) {
-    let welcomed = place.hold(welcome(&connection, peer, &pool.key, &*pool.gate, trust)).await;
+async fn accept_member(
+    pool: &Arc<Pool>,
+    connection: Connection,
+    peer: NodeId,
+    permit: PreauthPermit,
+    open: &PreauthGuard,
+) {
+    let welcomed = permit
+        .run_until_evicted(accept_hello(&connection, peer, &pool.key, &*pool.gate, raise_limits))
+        .await;
     let Some(welcomed) = welcomed else {
         let reason = b"too many callers have not said who they are, try again";
         return connection.close(CloseCode::Busy.number().into(), reason);
     };
-    drop(place);
+    drop(permit);
     if welcomed.is_ok() {
-        open.prove();
+        open.mark_authenticated();
     }
     match welcomed {
         // The caller only wanted our hello and will close the connection.
@@ -124,25 +134,25 @@ async fn member(pool: &Arc<Pool>, connection: Connection, peer: NodeId, place: P
             greeted,
             false,
             pool.counters.clone(),
-            pool.detours.clone(),
+            pool.relays.clone(),
         )),
         Err(error) => {
             pool.counters.refused.add(1);
-            let remote = pool.detours.path(connection.remote_address());
+            let remote = pool.relays.path(connection.remote_address());
             let (id, peer) = (peer, peer.short());
             match error {
                 // The peer dropped this connection for another one or stopped, or this node is not
                 // in a cluster.
-                GreetError::Connection(_) | GreetError::Standalone => {
+                HelloError::Connection(_) | HelloError::Standalone => {
                     tracing::debug!(%peer, %remote, %error, "a peer disconnected before authenticating");
                 }
                 // This node has left its cluster, and the dialling member does not know that yet.
-                GreetError::RefusedHere(refusal) if refusal.code == RefusalCode::Standalone => {
+                HelloError::RefusedHere(refusal) if refusal.code == RefusalCode::Standalone => {
                     tracing::debug!(%peer, %remote, %refusal, "this node is not in a cluster");
                 }
                 _ => {
-                    let told = pool.refusals.come((id, error.to_string()));
-                    if let Some(repeated) = told {
+                    let log_line = pool.refusals.record((id, error.to_string()));
+                    if let Some(repeated) = log_line {
                         tracing::info!("{peer} at {remote} was rejected: {error}{repeated}");
                     }
                 }
@@ -152,19 +162,19 @@ async fn member(pool: &Arc<Pool>, connection: Connection, peer: NodeId, place: P
 }
 
 /// Passes a join connection to its handler and enforces the time limit.
-async fn join(
+async fn accept_join(
     pool: &Arc<Pool>,
-    door: &Arc<Door>,
+    limiter: &Arc<PreauthLimiter>,
     connection: Connection,
     peer: NodeId,
-    open: Arc<Open>,
+    open: Arc<PreauthGuard>,
 ) {
     let busy = CloseCode::Busy.number().into();
     let remote = canonical(connection.remote_address());
-    let Some(at_door) = door.enter_to_join(remote.ip(), open) else {
+    let Some(at_door) = limiter.enter_to_join(remote.ip(), open) else {
         return connection.close(busy, b"too many nodes join at once, try again");
     };
-    let end = at_door.given_up();
+    let end = at_door.eviction_token();
     let handed = IncomingJoin { connection: connection.clone(), peer, remote, at_door };
     if pool.router.join(handed).is_err() {
         return connection.close(busy, b"joining is not served here now");

@@ -10,13 +10,13 @@
 //! relayed packets.
 
 pub(super) mod accept;
-mod doubt;
-pub(super) mod refusing;
+mod ack_timeout;
+pub(super) mod icmp_refused;
+mod path_manager;
+pub(super) mod pending;
 pub(super) mod relay;
+mod replace;
 mod stall;
-mod succession;
-mod tending;
-pub(super) mod waiting;
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -24,8 +24,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-use peerage_base::repeats::Lines;
-use peerage_cluster::mesh::{DIAL_TIMEOUT, Held, Patience, Routes, places_of_a_dial};
+use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_cluster::mesh::{AdaptiveTimeout, DIAL_TIMEOUT, DialDelay, Routes, permits_per_dial};
 use peerage_cluster::wire::ALPN_MEMBER;
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
@@ -34,32 +34,32 @@ use quinn::Connection;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, broadcast, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::waiting::{Dial, Outgoing};
-use super::paths::detour::Detours;
-use super::paths::dial::{Addresses, DialError, Dialler, Pace, STAGGER};
-use super::paths::ways::Way;
+use self::pending::{Outgoing, PendingDial};
+use super::paths::candidates::DialCandidate;
+use super::paths::dial::{Addresses, DialError, DialTiming, Dialler, STAGGER};
+use super::paths::relay::RelayPaths;
 use super::peer::Peer;
-use super::peer::report::{Counters, Event};
 use super::peer::router::Router;
-use super::wire::hello::{AnyGate, greet};
+use super::peer::stats::{Counters, Event};
+use super::wire::hello::{AnyGate, initiate_hello};
 
 /// Maximum number of concurrent dials of each kind. Initial dials, failovers and path upgrades have
 /// separate limits, so that many offline nodes cannot delay a failover.
 pub(super) const DIALS_MAX: usize = 32;
-pub(super) const RESCUES_MAX: usize = 32;
-pub(super) const BETTERMENTS_MAX: usize = 8;
+pub(super) const FAILOVERS_MAX: usize = 32;
+pub(super) const UPGRADES_MAX: usize = 8;
 
 /// Expected upper bound for a handshake between hosts that are slow but alive.
 const HANDSHAKE_USUAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of relays tried at once for a node.
-const DETOURS_TRIED_MAX: usize = 3;
+const RELAYS_TRIED_MAX: usize = 3;
 
 /// Delay before relays are tried, if no other member is known to reach the node.
-const DETOURS_AFTER: Duration = Duration::from_secs(2);
+const RELAY_DELAY: Duration = Duration::from_secs(2);
 
 /// Timing for dialling a node that has no connection.
-const DIAL: Pace = Pace { timeout: DIAL_TIMEOUT, detours_after: STAGGER };
+const DIAL: DialTiming = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
 
 pub(super) struct Pool {
     pub(super) own: NodeId,
@@ -70,45 +70,45 @@ pub(super) struct Pool {
     pub(super) router: Arc<Router>,
     pub(super) counters: Arc<Counters>,
     pub(super) events: broadcast::Sender<Event>,
-    pub(super) detours: Arc<Detours>,
+    pub(super) relays: Arc<RelayPaths>,
     /// Throttles log messages about rejected nodes.
-    pub(super) refusals: Lines<(NodeId, String)>,
+    pub(super) refusals: KeyedLogThrottle<(NodeId, String)>,
     /// The origin of the monotonic time that is passed to the sans-IO core.
     start: Instant,
-    patience: Mutex<Patience>,
+    ack_timeout: Mutex<AdaptiveTimeout>,
     /// The factor by which this host is running slow, at least 1.
     pub(super) lateness: AtomicU32,
     dials: Semaphore,
-    pub(super) rescues: Semaphore,
-    pub(super) betterments: Semaphore,
+    pub(super) failovers: Semaphore,
+    pub(super) upgrades: Semaphore,
     /// Wakes the dials that are waiting for a reason to try relays.
-    pub(super) detours_due: Notify,
-    table: RwLock<Table>,
+    pub(super) relays_due: Notify,
+    table: RwLock<PoolState>,
 }
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct PoolState {
     pub(super) stopped: bool,
     pub(super) peers: HashMap<NodeId, Arc<Peer>>,
     pub(super) routes: Routes,
     /// The dials of nodes without a connection.
-    dials: HashMap<NodeId, Dial>,
+    dials: HashMap<NodeId, PendingDial>,
     /// The last dial error of each node in backoff.
     errors: HashMap<NodeId, Arc<DialError>>,
     /// Wakes the path manager task of a peer, if it has one.
-    tended: HashMap<NodeId, Arc<Notify>>,
+    path_managers: HashMap<NodeId, Arc<Notify>>,
 }
 
-impl Table {
-    fn is_over(&self, id: NodeId, mark: &Arc<()>) -> bool {
+impl PoolState {
+    fn is_dial_over(&self, id: NodeId, mark: &Arc<()>) -> bool {
         self.dials.get(&id).is_none_or(|dial| !Arc::ptr_eq(&dial.mark, mark))
     }
 }
 
 /// One or more permits from a dial semaphore.
-pub(super) struct Turn<'t>(Option<SemaphorePermit<'t>>);
+pub(super) struct DialPermit<'t>(Option<SemaphorePermit<'t>>);
 
-impl Turn<'_> {
+impl DialPermit<'_> {
     /// Releases all permits but one.
     fn keep_one(&mut self) {
         if let Some(held) = &mut self.0 {
@@ -118,7 +118,7 @@ impl Turn<'_> {
 
     /// Runs `work` under this permit. After the usual handshake time, the dial is only waiting for
     /// a silent host and uses no CPU, so all permits but one are released.
-    pub(super) async fn make_room<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn run<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         tokio::select! {
             biased;
@@ -139,7 +139,7 @@ impl Pool {
         addresses: Arc<dyn Addresses>,
         router: Arc<Router>,
         events: broadcast::Sender<Event>,
-        detours: Arc<Detours>,
+        relays: Arc<RelayPaths>,
     ) -> Self {
         Self {
             own: key.node_id(),
@@ -150,15 +150,15 @@ impl Pool {
             router,
             counters: Arc::default(),
             events,
-            detours,
-            refusals: Lines::new(),
+            relays,
+            refusals: KeyedLogThrottle::new(),
             start: Instant::now(),
-            patience: Mutex::default(),
+            ack_timeout: Mutex::default(),
             lateness: AtomicU32::new(1),
             dials: Semaphore::new(DIALS_MAX),
-            rescues: Semaphore::new(RESCUES_MAX),
-            betterments: Semaphore::new(BETTERMENTS_MAX),
-            detours_due: Notify::new(),
+            failovers: Semaphore::new(FAILOVERS_MAX),
+            upgrades: Semaphore::new(UPGRADES_MAX),
+            relays_due: Notify::new(),
             table: RwLock::default(),
         }
     }
@@ -180,16 +180,16 @@ impl Pool {
             return false;
         }
         if let Some(peer) = self.peer(id) {
-            self.expect_answer(&peer);
-            return outgoing.leave(&peer);
+            self.expect_ack(&peer);
+            return outgoing.send_to(&peer);
         }
         let mut table = self.write();
         // The node may have connected since the check above.
         if let Some(peer) = table.peers.get(&id).cloned() {
-            self.expect_answer(&peer);
-            return outgoing.leave(&peer);
+            self.expect_ack(&peer);
+            return outgoing.send_to(&peer);
         }
-        match self.dial_in(&mut table, id, false) {
+        match self.ensure_dial(&mut table, id, false) {
             Ok(dial) => dial.queue(outgoing, &self.counters),
             Err(_) => {
                 outgoing.drop_counted(&self.counters);
@@ -199,7 +199,7 @@ impl Pool {
     }
 
     /// Returns the active connection, dialling if necessary. With `on_news`, skips any backoff.
-    pub(super) async fn reach(
+    pub(super) async fn get_or_dial(
         self: &Arc<Self>,
         id: NodeId,
         on_news: bool,
@@ -210,40 +210,40 @@ impl Pool {
                 return Ok(peer.clone());
             }
             let (waiter, connected) = oneshot::channel();
-            self.dial_in(&mut table, id, on_news)?.waiters.push(waiter);
+            self.ensure_dial(&mut table, id, on_news)?.waiters.push(waiter);
             connected
         };
         connected.await.unwrap_or(Err(DialError::Stopped))
     }
 
     /// Starts dialling a node unless it is connected or in backoff.
-    pub(super) fn seek(self: &Arc<Self>, id: NodeId) {
+    pub(super) fn dial_in_background(self: &Arc<Self>, id: NodeId) {
         let mut table = self.write();
         if !table.peers.contains_key(&id) {
             // The result is not needed. A failure starts the backoff.
-            let _ = self.dial_in(&mut table, id, false);
+            let _ = self.ensure_dial(&mut table, id, false);
         }
     }
 
-    /// Like [`Self::seek`], for a node that a peer wants us to relay to. Relaying needs a direct
+    /// Like [`Self::dial_in_background`], for a node that a peer wants us to relay to. Relaying needs a direct
     /// connection, so this dial uses no relays. Otherwise each relay would dial in turn, until all
     /// members dial a dead node.
-    pub(super) fn seek_to_carry(self: &Arc<Self>, id: NodeId) {
+    pub(super) fn dial_for_relaying(self: &Arc<Self>, id: NodeId) {
         let mut table = self.write();
         let is_new = !table.peers.contains_key(&id) && !table.dials.contains_key(&id);
-        let is_due = is_new && !table.routes.rests(id, self.now());
-        if is_due && let Ok(dial) = self.dial_in(&mut table, id, false) {
-            dial.is_to_carry = true;
+        let is_due = is_new && !table.routes.is_backing_off(id, self.now());
+        if is_due && let Ok(dial) = self.ensure_dial(&mut table, id, false) {
+            dial.is_for_relaying = true;
         }
     }
 
     /// Returns the pending dial of an unconnected node, starting one if there is none.
-    pub(super) fn dial_in<'t>(
+    pub(super) fn ensure_dial<'t>(
         self: &Arc<Self>,
-        table: &'t mut Table,
+        table: &'t mut PoolState,
         id: NodeId,
         on_news: bool,
-    ) -> Result<&'t mut Dial, DialError> {
+    ) -> Result<&'t mut PendingDial, DialError> {
         if table.stopped {
             return Err(DialError::Stopped);
         }
@@ -253,18 +253,20 @@ impl Pool {
         if !table.dials.contains_key(&id) {
             table.routes.begin_dial(id, on_news, self.now()).map_err(|held| {
                 match (held, table.errors.get(&id)) {
-                    (Held::Resting(wait), Some(last)) => {
+                    (DialDelay::Resting(wait), Some(last)) => {
                         DialError::Resting { wait, last: last.clone() }
                     }
-                    (Held::Resting(wait) | Held::Unmet(wait), _) => DialError::Unmet { wait },
+                    (DialDelay::Resting(wait) | DialDelay::Unmet(wait), _) => {
+                        DialError::Unmet { wait }
+                    }
                 }
             })?;
             let mark = table.dials.entry(id).or_default().mark.clone();
             self.spawn_dial(id, mark);
         }
         let dial = table.dials.entry(id).or_default();
-        if std::mem::take(&mut dial.is_to_carry) {
-            self.detours_due.notify_waiters();
+        if std::mem::take(&mut dial.is_for_relaying) {
+            self.relays_due.notify_waiters();
         }
         Ok(dial)
     }
@@ -274,31 +276,31 @@ impl Pool {
     }
 
     async fn dial(self: Arc<Self>, id: NodeId, mark: Arc<()>) {
-        let mut turn = self.turn(&self.dials, DIALS_MAX).await;
-        if self.is_over(id, &mark) {
+        let mut turn = self.acquire_dial_permit(&self.dials, DIALS_MAX).await;
+        if self.is_dial_over(id, &mark) {
             return;
         }
         let addresses = self.known_addresses(id);
-        let greeted = turn.make_room(async {
+        let greeted = turn.run(async {
             let connection = self.dial_everywhere(id, &addresses).await?;
-            if self.is_over(id, &mark) {
+            if self.is_dial_over(id, &mark) {
                 // The peer connected to us meanwhile. `precedence` would prefer our later
                 // connection and replace theirs, so ours is dropped.
                 return Ok(None);
             }
-            self.greeted(id, connection, None).await.map(Some)
+            self.exchange_hellos(id, connection, None).await.map(Some)
         });
         match greeted.await {
             Ok(Some(peer)) => self.install(peer),
             Ok(None) => {}
-            Err(error) => self.fail(id, &mark, addresses, error),
+            Err(error) => self.on_dial_failed(id, &mark, addresses, error),
         }
     }
 
     /// Whether the dial is over, because the node connected to us meanwhile or the mesh has
     /// stopped.
-    fn is_over(&self, id: NodeId, mark: &Arc<()>) -> bool {
-        self.read().is_over(id, mark)
+    fn is_dial_over(&self, id: NodeId, mark: &Arc<()>) -> bool {
+        self.read().is_dial_over(id, mark)
     }
 
     /// Connects to a node directly or through relays.
@@ -315,27 +317,27 @@ impl Pool {
         addresses: &[Address],
     ) -> Result<Connection, DialError> {
         self.begin_dial()?;
-        let direct = Way::to_each(addresses);
+        let direct = DialCandidate::from_addresses(addresses);
         let direct = self.dialler.race_over(id, ALPN_MEMBER, &direct, DIAL);
         let failed = Notify::new();
         let around = async {
             let heard = async {
-                self.until(|| self.is_heard_elsewhere(id)).await;
-                sleep(self.detours_after()).await;
+                self.wait_for_relay_condition(|| self.is_heard_elsewhere(id)).await;
+                sleep(self.relay_delay()).await;
             };
             tokio::select! {
                 () = heard => {}
-                () = self.in_time(self.detours_unheard(id)) => {}
+                () = self.sleep_while_late(self.relay_delay_without_hint(id)) => {}
                 () = failed.notified() => {}
             }
-            self.until(|| self.dials_for_itself(id)).await;
-            self.dialler.race_over(id, ALPN_MEMBER, &self.detours_to(id, None), DIAL).await
+            self.wait_for_relay_condition(|| self.is_own_dial(id)).await;
+            self.dialler.race_over(id, ALPN_MEMBER, &self.relay_candidates(id, None), DIAL).await
         };
         let (mut direct, mut around) = (pin!(direct), pin!(around));
         tokio::select! {
             biased;
             reached = &mut direct => match reached {
-                Err(direct) if !addresses.is_empty() && self.may_go_round(id) => {
+                Err(direct) if !addresses.is_empty() && self.may_use_relays(id) => {
                     failed.notify_one();
                     let around = timeout(DIAL_TIMEOUT, around).await;
                     around.ok().and_then(Result::ok).ok_or(direct)
@@ -351,15 +353,15 @@ impl Pool {
 
     /// Returns the delay before relays are tried if no other member is known to reach the node. It
     /// is shorter after a failed dial.
-    fn detours_unheard(&self, id: NodeId) -> Duration {
+    fn relay_delay_without_hint(&self, id: NodeId) -> Duration {
         let failed = self.read().routes.has_failed(id);
-        if failed { self.detours_after() } else { DETOURS_AFTER }
+        if failed { self.relay_delay() } else { RELAY_DELAY }
     }
 
     /// Waits until `holds` returns true, re-checking whenever relays may have become due.
-    async fn until(&self, holds: impl Fn() -> bool) {
+    async fn wait_for_relay_condition(&self, holds: impl Fn() -> bool) {
         loop {
-            let next = self.detours_due.notified();
+            let next = self.relays_due.notified();
             if holds() {
                 return;
             }
@@ -368,7 +370,7 @@ impl Pool {
     }
 
     /// Sleeps for `wait`, and repeats as long as this host is running slow.
-    async fn in_time(&self, wait: Duration) {
+    async fn sleep_while_late(&self, wait: Duration) {
         loop {
             sleep(wait).await;
             if !self.is_late() {
@@ -377,12 +379,12 @@ impl Pool {
         }
     }
 
-    fn may_go_round(&self, id: NodeId) -> bool {
-        (!self.is_late() || self.is_heard_elsewhere(id)) && self.dials_for_itself(id)
+    fn may_use_relays(&self, id: NodeId) -> bool {
+        (!self.is_late() || self.is_heard_elsewhere(id)) && self.is_own_dial(id)
     }
 
-    fn dials_for_itself(&self, id: NodeId) -> bool {
-        self.read().dials.get(&id).is_some_and(|dial| !dial.is_to_carry)
+    fn is_own_dial(&self, id: NodeId) -> bool {
+        self.read().dials.get(&id).is_some_and(|dial| !dial.is_for_relaying)
     }
 
     fn is_late(&self) -> bool {
@@ -390,25 +392,29 @@ impl Pool {
     }
 
     fn is_heard_elsewhere(&self, id: NodeId) -> bool {
-        self.read().routes.is_heard_elsewhere(id)
+        self.read().routes.has_relay_hint(id)
     }
 
     /// Returns the delay before relays are tried. It is longer on slow hosts.
-    pub(super) fn detours_after(&self) -> Duration {
-        self.patience().before_detours(self.lateness.load(Ordering::Relaxed))
+    pub(super) fn relay_delay(&self) -> Duration {
+        self.lock_ack_timeout().relay_delay(self.lateness.load(Ordering::Relaxed))
     }
 
     /// Returns the ACK timeout for this round-trip time.
-    pub(super) fn patience_with(&self, rtt: Duration) -> Duration {
-        self.patience().with(rtt, self.lateness.load(Ordering::Relaxed))
+    pub(super) fn ack_timeout_for(&self, rtt: Duration) -> Duration {
+        self.lock_ack_timeout().timeout(rtt, self.lateness.load(Ordering::Relaxed))
     }
 
     /// Acquires a dial permit from a semaphore of size `turns`. On a slow host, each dial takes
     /// several permits.
-    pub(super) async fn turn<'t>(&self, of: &'t Semaphore, turns: usize) -> Turn<'t> {
-        let places = || places_of_a_dial(turns, self.lateness.load(Ordering::Relaxed));
+    pub(super) async fn acquire_dial_permit<'t>(
+        &self,
+        of: &'t Semaphore,
+        turns: usize,
+    ) -> DialPermit<'t> {
+        let places = || permits_per_dial(turns, self.lateness.load(Ordering::Relaxed));
         // The semaphore is never closed.
-        let mut turn = Turn(of.acquire_many(places()).await.ok());
+        let mut turn = DialPermit(of.acquire_many(places()).await.ok());
         if places() == 1 {
             turn.keep_one();
         }
@@ -419,8 +425,8 @@ impl Pool {
     pub(super) async fn race(
         &self,
         id: NodeId,
-        ways: &[Way],
-        pace: Pace,
+        ways: &[DialCandidate],
+        pace: DialTiming,
     ) -> Result<Connection, DialError> {
         self.begin_dial()?;
         self.dialler.race_over(id, ALPN_MEMBER, ways, pace).await
@@ -432,15 +438,15 @@ impl Pool {
     }
 
     /// Exchanges hellos on a new connection. Not cancel-safe.
-    pub(super) async fn greeted(
+    pub(super) async fn exchange_hellos(
         &self,
         id: NodeId,
         connection: Connection,
         supersedes: Option<u64>,
     ) -> Result<Peer, DialError> {
-        let greeted = greet(&connection, id, supersedes, &*self.gate).await?;
-        let (counters, detours) = (self.counters.clone(), self.detours.clone());
-        Ok(Peer::new(id, connection, greeted, true, counters, detours))
+        let greeted = initiate_hello(&connection, id, supersedes, &*self.gate).await?;
+        let (counters, relays) = (self.counters.clone(), self.relays.clone());
+        Ok(Peer::new(id, connection, greeted, true, counters, relays))
     }
 
     /// Returns a node's addresses, best first.
@@ -450,18 +456,22 @@ impl Pool {
     }
 
     /// Returns a few relay candidates for a node, most promising first.
-    pub(super) fn detours_to(&self, id: NodeId, except: Option<NodeId>) -> Vec<Way> {
-        let others = self.peers().into_iter().filter(|it| Some(it.id) != except && it.may_carry());
+    pub(super) fn relay_candidates(
+        &self,
+        id: NodeId,
+        except: Option<NodeId>,
+    ) -> Vec<DialCandidate> {
+        let others = self.peers().into_iter().filter(|it| Some(it.id) != except && it.can_relay());
         let others = others.map(|other| other.id).collect();
-        let through = self.read().routes.detours(id, others, &mut rand::rng());
-        let detours = through.into_iter().filter_map(|other| self.detours.to(id, other));
-        detours.take(DETOURS_TRIED_MAX).map(Way::Detour).collect()
+        let through = self.read().routes.order_relays(id, others, &mut rand::rng());
+        let relays = through.into_iter().filter_map(|other| self.relays.get_or_insert(id, other));
+        relays.take(RELAYS_TRIED_MAX).map(DialCandidate::Relay).collect()
     }
 
     /// Handles a failed dial: notifies the waiters and starts the backoff. Does neither, and sends
     /// no event, if the node has connected to us in the meantime. If the node was reported back
     /// during the dial, retries once first.
-    fn fail(
+    fn on_dial_failed(
         self: &Arc<Self>,
         id: NodeId,
         mark: &Arc<()>,
@@ -474,12 +484,12 @@ impl Pool {
             self.gate.refused(id, refusal.clone());
         }
         let mut table = self.write();
-        if table.is_over(id, mark) {
+        if table.is_dial_over(id, mark) {
             return;
         }
         table.routes.dial_failed(id, error.failure(), self.now(), rand::random());
         if matches!(error, DialError::Unreachable { .. })
-            && table.routes.dials_again(id, self.now())
+            && table.routes.retry_if_back(id, self.now())
         {
             return self.spawn_dial(id, mark.clone());
         }
@@ -488,9 +498,9 @@ impl Pool {
             false => table.errors.remove(&id),
         };
         let Some(dial) = table.dials.remove(&id) else { return };
-        if dial.is_to_carry {
+        if dial.is_for_relaying {
             // A relay may still reach the node, so this failure is no evidence against it.
-            return table.routes.failed_to_carry(id);
+            return table.routes.relay_dial_failed(id);
         }
         dial.fail(&error, &self.counters);
         // There may be no subscribers.
@@ -511,15 +521,15 @@ impl Pool {
         self.start.elapsed()
     }
 
-    fn patience(&self) -> MutexGuard<'_, Patience> {
-        self.patience.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_ack_timeout(&self) -> MutexGuard<'_, AdaptiveTimeout> {
+        self.ack_timeout.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn read(&self) -> RwLockReadGuard<'_, Table> {
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, PoolState> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Table> {
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, PoolState> {
         self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! MTU black-hole detection and recovery. The policy is in `peerage_cluster::bulk`.
+//! MTU black-hole detection and recovery. The policy is in `peerage_cluster::black_hole`.
 //!
 //! When large data stalls, this node resets all in-flight streams, holds back large data and sends
 //! small messages one at a time. The peer is therefore not declared dead, and still gets receipts
@@ -10,31 +10,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerage_cluster::bulk::{Trials, Wait, Watch};
+use peerage_cluster::black_hole::{BlackHoleDetector, BlackHoleProbes, UnackedPeriod};
 use peerage_cluster::wire::StreamKind;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Pool;
 use crate::peer::Peer;
-use crate::peer::bulk::{SMALL_BYTES_MAX, take_back};
-use crate::peer::report::Event;
+use crate::peer::black_hole::{SMALL_BYTES_MAX, cancel_stream};
+use crate::peer::stats::Event;
+use crate::wire::congestion_observer::AckObserver;
 use crate::wire::frames::kind_byte;
-use crate::wire::gauge::Gauge;
 
 /// Interval for checking whether in-flight large data has stalled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Size of a large probe: several full packets at any MTU.
-const LARGE_TRIAL_BYTES: usize = 4 * 1024;
+const LARGE_PROBE_BYTES: usize = 4 * 1024;
 
 impl Peer {
     /// Sends `bytes` of padding. Returns whether it was acknowledged in time. For a large probe,
     /// one acknowledged full packet is enough.
-    async fn try_out(&self, bytes: usize, patience: Duration) -> bool {
-        let Some(gauge) = Gauge::of(&self.connection) else { return true };
-        let confirmed = gauge.confirmed();
-        let Ok(Ok(mut stream)) = timeout(patience, self.connection.open_uni()).await else {
+    async fn probe(&self, bytes: usize, time_limit: Duration) -> bool {
+        let Some(gauge) = AckObserver::of(&self.connection) else { return true };
+        let confirmed = gauge.acked_count();
+        let Ok(Ok(mut stream)) = timeout(time_limit, self.connection.open_uni()).await else {
             return false;
         };
         let arrived = async {
@@ -44,55 +44,57 @@ impl Peer {
                 && stream.stopped().await.is_ok()
         };
         // A peer that does not know this stream kind stops the stream, which also proves delivery.
-        let arrived = timeout(patience, arrived).await.unwrap_or(false);
+        let arrived = timeout(time_limit, arrived).await.unwrap_or(false);
         if !arrived {
-            take_back(&mut stream);
+            cancel_stream(&mut stream);
         }
-        arrived || (bytes > SMALL_BYTES_MAX && gauge.confirmed() > confirmed)
+        arrived || (bytes > SMALL_BYTES_MAX && gauge.acked_count() > confirmed)
     }
 
-    fn packets_heard(&self) -> u64 {
+    fn packets_received(&self) -> u64 {
         self.connection.stats().udp_rx.datagrams
     }
 }
 
 impl Pool {
     /// Starts a black-hole monitor if large data is in flight to the peer and none is running.
-    pub(crate) fn look_at_bulk(self: &Arc<Self>, peer: &Arc<Peer>) {
-        let waits = Gauge::of(&peer.connection).is_some_and(|gauge| gauge.waits_since().is_some());
-        if waits && peer.bulk.begin_look() {
-            tokio::spawn(look_after(self.clone(), peer.clone()));
+    pub(crate) fn ensure_black_hole_monitor(self: &Arc<Self>, peer: &Arc<Peer>) {
+        let waits =
+            AckObserver::of(&peer.connection).is_some_and(|gauge| gauge.unacked_since().is_some());
+        if waits && peer.black_hole.try_start_monitor() {
+            tokio::spawn(monitor_black_hole(self.clone(), peer.clone()));
         }
     }
 
     /// Returns how long large data may stay unacknowledged. This equals the path's ACK timeout,
     /// because the failure detector declares a peer dead after little more than twice that time.
-    fn bulk_patience(&self, peer: &Peer) -> Duration {
-        self.patience_with(peer.connection.rtt())
+    fn black_hole_timeout(&self, peer: &Peer) -> Duration {
+        self.ack_timeout_for(peer.connection.rtt())
     }
 }
 
-async fn look_after(pool: Arc<Pool>, peer: Arc<Peer>) {
-    if let Some(since) = stands_still(&pool, &peer).await {
+async fn monitor_black_hole(pool: Arc<Pool>, peer: Arc<Peer>) {
+    if let Some(since) = detect_stall(&pool, &peer).await {
         hold_back(&pool, &peer, since).await;
     }
-    peer.bulk.end_look();
+    peer.black_hole.stop_monitor();
 }
 
 /// Waits until the in-flight large data is acknowledged or stalls. Returns when the stall began, or
 /// `None` if the data arrived or the connection closed.
-async fn stands_still(pool: &Pool, peer: &Peer) -> Option<Instant> {
-    let waits_since = || Some(Instant::from_std(Gauge::of(&peer.connection)?.waits_since()?));
-    let (mut watch, start) = (Watch::default(), waits_since()?);
+async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
+    let waits_since =
+        || Some(Instant::from_std(AckObserver::of(&peer.connection)?.unacked_since()?));
+    let (mut watch, start) = (BlackHoleDetector::default(), waits_since()?);
     loop {
         let since = waits_since()?;
-        let wait = Wait { since: since.saturating_duration_since(start) };
-        let (now, heard) = (start.elapsed(), peer.packets_heard());
-        if watch.look(now, Some(wait), heard, pool.bulk_patience(peer)) {
+        let wait = UnackedPeriod { since: since.saturating_duration_since(start) };
+        let (now, heard) = (start.elapsed(), peer.packets_received());
+        if watch.poll_stalled(now, Some(wait), heard, pool.black_hole_timeout(peer)) {
             return Some(since);
         }
         tokio::select! {
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(POLL_INTERVAL) => {}
             _ = peer.connection.closed() => return None,
         }
     }
@@ -100,31 +102,31 @@ async fn stands_still(pool: &Pool, peer: &Peer) -> Option<Instant> {
 
 /// Holds back large data until a large probe succeeds or the connection closes.
 async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
-    let bulk = &peer.bulk;
+    let black_hole = &peer.black_hole;
     let small_only = |small_only| {
-        if let Some(gauge) = Gauge::of(&peer.connection) {
-            gauge.send_small_only(small_only);
-            gauge.forget();
+        if let Some(gauge) = AckObserver::of(&peer.connection) {
+            gauge.set_small_only(small_only);
+            gauge.clear_unacked();
         }
     };
-    bulk.allow(pool.bulk_patience(peer) * 2);
-    bulk.hold();
+    black_hole.set_send_timeout(pool.black_hole_timeout(peer) * 2);
+    black_hole.hold();
     // Let the streams reset first. Otherwise more large packets would fill the window meant for
     // small ones.
     yield_now().await;
     small_only(true);
     pool.counters.stalls.add(1);
     tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "nothing large gets through");
-    let mut trials = Trials::new(Duration::ZERO);
+    let mut trials = BlackHoleProbes::new(Duration::ZERO);
     let mut closed = pin!(peer.connection.closed());
     loop {
-        let patience = pool.bulk_patience(peer);
-        bulk.allow(patience * 2);
+        let time_limit = pool.black_hole_timeout(peer);
+        black_hole.set_send_timeout(time_limit * 2);
         let (mut small, mut large) = (false, false);
         let trial = async {
-            let _turn = bulk.turn().await;
-            small = peer.try_out(1, patience * 2).await;
-            large = small && peer.try_out(LARGE_TRIAL_BYTES, patience).await;
+            let _turn = black_hole.lock_send().await;
+            small = peer.probe(1, time_limit * 2).await;
+            large = small && peer.probe(LARGE_PROBE_BYTES, time_limit).await;
         };
         tokio::select! {
             () = trial => {}
@@ -134,11 +136,11 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
         if large {
             break;
         }
-        if trials.failed(since.elapsed(), small) {
-            bulk.tell(since);
+        if trials.record_failure(since.elapsed(), small) {
+            black_hole.mark_reported(since);
             // There may be no subscribers.
             let _ = pool.events.send(Event::Stalled { peer: peer.id });
-            pool.tend(peer.id);
+            pool.check_path(peer.id);
         }
         tokio::select! {
             () = sleep(trials.wait()) => {}
@@ -147,9 +149,9 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
     }
     if trials.is_first() {
         // The first probe succeeded, so this was a false alarm.
-        pool.patience().widen();
+        pool.lock_ack_timeout().widen();
     }
     tracing::debug!(peer = %peer.id.short(), "what is large gets through again");
-    bulk.release();
+    black_hole.release();
     let _ = pool.events.send(Event::Released { peer: peer.id });
 }

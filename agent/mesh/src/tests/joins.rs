@@ -1,21 +1,21 @@
 //! Connections on the join protocol.
 
 use super::*;
-use crate::door::SILENT_JOINS_MAX;
+use crate::preauth::UNVERIFIED_JOINS_MAX;
 
 #[tokio::test]
-async fn joiners_reach_the_join_queue_and_nothing_else_within_bounds() {
-    let world = World::default();
-    let (mut seed, joiner) = (world.member(1), world.stranger(9));
+async fn join_connections_are_isolated_and_limited() {
+    let world = TestMeshNetwork::default();
+    let (mut seed, joiner) = (world.member(1), world.non_member(9));
     *joiner.gate.hello.lock().unwrap() = None;
     let at = [seed.address().into()];
-    let wrong = soon(joiner.mesh.dial_join(NodeId([3; 32]), &at)).await.unwrap_err();
+    let wrong = with_timeout(joiner.mesh.dial_join(NodeId([3; 32]), &at)).await.unwrap_err();
     assert!(matches!(wrong, DialError::WrongKey { found, .. } if found == seed.id));
 
     let mut held = Vec::new();
-    for _ in 0..SILENT_JOINS_MAX {
-        let connection = soon(joiner.mesh.dial_join(seed.id, &at)).await.unwrap();
-        let join = soon(seed.joins.recv()).await.unwrap();
+    for _ in 0..UNVERIFIED_JOINS_MAX {
+        let connection = with_timeout(joiner.mesh.dial_join(seed.id, &at)).await.unwrap();
+        let join = with_timeout(seed.joins.recv()).await.unwrap();
         assert_eq!((join.peer, join.remote), (joiner.id, joiner.address()));
         assert!(joining_binding(&connection).is_some());
         assert_eq!(joining_binding(&connection), joining_binding(&join.connection));
@@ -27,16 +27,19 @@ async fn joiners_reach_the_join_queue_and_nothing_else_within_bounds() {
     let (mut stream, _) = connection.open_bi().await.unwrap();
     stream.write_all(&[StreamKind::Vitals.byte(), 1]).await.unwrap();
     stream.finish().unwrap();
-    let (_, mut at_seed) = soon(join.connection.accept_bi()).await.unwrap();
-    assert_eq!(soon(at_seed.read_to_end(10)).await.unwrap(), [StreamKind::Vitals.byte(), 1]);
+    let (_, mut at_seed) = with_timeout(join.connection.accept_bi()).await.unwrap();
+    assert_eq!(
+        with_timeout(at_seed.read_to_end(10)).await.unwrap(),
+        [StreamKind::Vitals.byte(), 1]
+    );
     assert!(seed.messages.try_recv().is_err() && seed.datagrams.try_recv().is_err());
     assert!(!seed.mesh.is_connected(joiner.id));
 
-    let many = soon(joiner.mesh.dial_join(seed.id, &at)).await.unwrap();
+    let many = with_timeout(joiner.mesh.dial_join(seed.id, &at)).await.unwrap();
     assert_eq!(closed_with(&many).await, CloseCode::Busy);
     // A finished join frees its slot. The seed's dial-back uses the same protocol.
     held.pop().unwrap().1.connection.close(CloseCode::Done.number().into(), b"");
-    soon(async {
+    with_timeout(async {
         loop {
             let next = joiner.mesh.dial_join(seed.id, &at).await.unwrap();
             if timeout(Duration::from_millis(50), next.closed()).await.is_err() {
@@ -45,6 +48,7 @@ async fn joiners_reach_the_join_queue_and_nothing_else_within_bounds() {
         }
     })
     .await;
-    let back = soon(seed.mesh.dial_join(joiner.id, &[joiner.address().into()])).await.unwrap();
+    let back =
+        with_timeout(seed.mesh.dial_join(joiner.id, &[joiner.address().into()])).await.unwrap();
     assert_eq!(tls::peer_of(&back), Some(joiner.id));
 }

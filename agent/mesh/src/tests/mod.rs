@@ -1,16 +1,16 @@
 //! Mesh tests over real QUIC on loopback, with an in-memory gate. This file holds the shared
 //! fixtures.
 
-mod cuts;
-mod detours;
+mod black_hole;
 mod dials;
 mod exchange;
+mod faults;
 mod hellos;
 mod joins;
 mod named;
-mod narrow;
 mod paths;
-mod succession;
+mod relays;
+mod replace;
 
 use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cuts::Cuts;
+use faults::NetworkFaults;
 use peerage_base::resolver::testing::Zone;
 use peerage_cluster::wire::{
     ALPN_MEMBER, CloseCode, Hello, Refusal, RefusalCode, StreamKind, WIRE_VERSION,
@@ -44,10 +44,10 @@ const SESSIONS_WAITING: usize = 4;
 
 /// The test network: its members, their addresses, and injected faults.
 #[derive(Default, Clone)]
-struct World {
+struct TestMeshNetwork {
     members: Arc<Mutex<HashSet<NodeId>>>,
-    places: Arc<Mutex<HashMap<NodeId, Vec<Address>>>>,
-    cuts: Cuts,
+    addresses: Arc<Mutex<HashMap<NodeId, Vec<Address>>>>,
+    faults: NetworkFaults,
     names: Zone,
 }
 
@@ -64,14 +64,14 @@ struct Node {
     events: broadcast::Receiver<Event>,
 }
 
-impl World {
+impl TestMeshNetwork {
     fn member(&self, number: u8) -> Node {
         let node = self.start(number, LOCAL, 1);
-        self.place(node.id, vec![node.address()]);
+        self.set_socket_addrs(node.id, vec![node.address()]);
         node
     }
 
-    fn stranger(&self, number: u8) -> Node {
+    fn non_member(&self, number: u8) -> Node {
         let node = self.member(number);
         self.members.lock().unwrap().remove(&node.id);
         node
@@ -112,22 +112,22 @@ impl World {
         let frames = router.frames(QUEUE);
         let sessions = router.sessions(StreamKind::Sync, SESSIONS_WAITING);
         let joins = router.joins(QUEUE);
-        let places = self.places.clone();
+        let places = self.addresses.clone();
         let addresses =
             move |peer: NodeId| places.lock().unwrap().get(&peer).cloned().unwrap_or_default();
-        let underlay = self.cuts.under(Underlay::bind(address).unwrap());
+        let underlay = self.faults.wrap(Underlay::bind(address).unwrap());
         let underlay = Underlay { names: self.names.resolver(), ..underlay };
         let mesh = Mesh::start(&keypair, underlay, gate.clone(), addresses, router).unwrap();
         let events = mesh.events();
         Node { id, boot, mesh, gate, datagrams, messages, frames, sessions, joins, events }
     }
 
-    fn place(&self, node: NodeId, addresses: Vec<SocketAddr>) {
-        self.tell(node, addresses.into_iter().map(Address::Ip).collect());
+    fn set_socket_addrs(&self, node: NodeId, addresses: Vec<SocketAddr>) {
+        self.set_addresses(node, addresses.into_iter().map(Address::Ip).collect());
     }
 
-    fn tell(&self, node: NodeId, addresses: Vec<Address>) {
-        self.places.lock().unwrap().insert(node, addresses);
+    fn set_addresses(&self, node: NodeId, addresses: Vec<Address>) {
+        self.addresses.lock().unwrap().insert(node, addresses);
     }
 }
 
@@ -137,9 +137,9 @@ impl Node {
     }
 
     /// Opens a connection that has completed the TLS handshake but sent no hello.
-    async fn raw(&self, to: &Self) -> quinn::Connection {
+    async fn connect_raw(&self, to: &Self) -> quinn::Connection {
         let dialler = &self.mesh.pool.dialler;
-        soon(dialler.race(to.id, ALPN_MEMBER, &[to.address().into()])).await.unwrap()
+        with_timeout(dialler.race(to.id, ALPN_MEMBER, &[to.address().into()])).await.unwrap()
     }
 }
 
@@ -195,11 +195,11 @@ impl Gate for TestGate {
     }
 }
 
-async fn soon<T>(future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     timeout(BOUND, future).await.expect("it took too long")
 }
 
-async fn until(what: &str, done: impl Fn() -> bool) {
+async fn wait_until(what: &str, done: impl Fn() -> bool) {
     let start = Instant::now();
     while !done() {
         assert!(start.elapsed() < BOUND, "never true: {what}");
@@ -208,7 +208,7 @@ async fn until(what: &str, done: impl Fn() -> bool) {
 }
 
 async fn closed_with(connection: &quinn::Connection) -> CloseCode {
-    match soon(connection.closed()).await {
+    match with_timeout(connection.closed()).await {
         ConnectionError::ApplicationClosed(close) => CloseCode::from(close.error_code.into_inner()),
         other => panic!("{other:?}"),
     }

@@ -24,7 +24,7 @@ pub(crate) struct Batching {
 
 impl Batching {
     /// Records a sent packet, or batch of packets, of this size.
-    pub(crate) fn note(&self, packet_bytes: usize) {
+    pub(crate) fn record(&self, packet_bytes: usize) {
         let load = self.load.load(Ordering::Relaxed);
         let load = match packet_bytes > HANDSHAKE_BYTES {
             true => (load + FULL_WEIGHT).min(LOAD_MAX),
@@ -44,10 +44,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packets_go_in_batches_during_a_transfer_and_not_before_or_after() {
+    fn batching_is_on_only_during_a_transfer() {
         let batching = Batching::default();
         let after = |packets: &[usize]| {
-            packets.repeat(100).into_iter().for_each(|bytes| batching.note(bytes));
+            packets.repeat(100).into_iter().for_each(|bytes| batching.record(bytes));
             batching.is_on()
         };
         assert!(!after(&[1200, 1200, 300, 1452, 40]), "handshakes, and probes for the size");

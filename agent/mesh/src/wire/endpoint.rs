@@ -20,12 +20,12 @@ use quinn::{
 use ring::hmac;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
-use super::gauge::Gauged;
+use super::congestion_observer::ObservedCubicFactory;
 use super::ids::ConnectionIds;
-use super::socket::{HearingSocket, Refusals};
+use super::socket::{IcmpAwareSocket, Refusals};
 use super::timer::QuicRuntime;
 use super::tls::Identity;
-use crate::door::Open;
+use crate::preauth::PreauthGuard;
 
 /// QUIC idle timeout. There are no keep-alives: the failure detector probes each member of the
 /// active view well within this time.
@@ -72,7 +72,7 @@ const MTU_STEP_BYTES: u16 = 127;
 /// they accept the new boot; with quinn's default of 20 ms, 32 peers took a second. There is no
 /// amplification risk: a reset is sent only for valid [`ConnectionIds`] and is smaller than the
 /// packet that triggered it (RFC 9000, section 10.3.3).
-const BETWEEN_RESETS: Duration = Duration::ZERO;
+const MIN_RESET_INTERVAL: Duration = Duration::ZERO;
 
 /// Maximum number of handshakes waiting to be accepted.
 const INCOMING_MAX: usize = 1024;
@@ -109,16 +109,20 @@ impl Underlay {
     /// # Errors
     /// A socket error, such as `AddrInUse`.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = match bound(address) {
-            Err(error) if address.ip().is_unspecified() && no_ipv6(&error) && address.is_ipv6() => {
+        let socket = match bind_socket(address) {
+            Err(error)
+                if address.ip().is_unspecified()
+                    && is_ipv6_unavailable(&error)
+                    && address.is_ipv6() =>
+            {
                 tracing::info!("this host has no IPv6: listening on IPv4 only");
-                bound(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, address.port()).into())?
+                bind_socket(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, address.port()).into())?
             }
             other => other?,
         };
         let refusals = Refusals::default();
         Ok(Self {
-            socket: Arc::new(HearingSocket::new(socket, refusals.clone())?),
+            socket: Arc::new(IcmpAwareSocket::new(socket, refusals.clone())?),
             refusals,
             runtime: Arc::new(QuicRuntime),
             mtu_discovery: true,
@@ -144,17 +148,17 @@ impl fmt::Debug for Underlay {
 
 /// The configuration for inbound connections.
 #[derive(Debug, Clone)]
-pub(crate) struct Accepting {
+pub(crate) struct AcceptConfig {
     server: ServerConfig,
     mtu_discovery: bool,
 }
 
-impl Accepting {
+impl AcceptConfig {
     /// Returns the config for one connection. It owns `open`, so the connection is counted until
     /// QUIC frees it and drops the config.
-    pub(crate) fn one(&self, open: Arc<Open>) -> Arc<ServerConfig> {
-        let mut transport = unproven(transport(self.mtu_discovery));
-        transport.congestion_controller_factory(Arc::new(Gauged::holding(open)));
+    pub(crate) fn for_connection(&self, open: Arc<PreauthGuard>) -> Arc<ServerConfig> {
+        let mut transport = restrict_for_preauth(transport(self.mtu_discovery));
+        transport.congestion_controller_factory(Arc::new(ObservedCubicFactory::with_guard(open)));
         let mut server = self.server.clone();
         server.transport_config(Arc::new(transport));
         Arc::new(server)
@@ -166,7 +170,7 @@ pub(crate) fn endpoint(
     underlay: Underlay,
     keypair: &Keypair,
     identity: &Identity,
-) -> io::Result<(Endpoint, Arc<TransportConfig>, Accepting)> {
+) -> io::Result<(Endpoint, Arc<TransportConfig>, AcceptConfig)> {
     let mtu_discovery = underlay.mtu_discovery;
     let crypto = identity.server().map_err(io::Error::other)?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
@@ -175,12 +179,12 @@ pub(crate) fn endpoint(
         .incoming_buffer_size(INCOMING_BYTES)
         .incoming_buffer_size_total(INCOMING_BYTES_ALL);
 
-    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &derived(keypair, b"peerage reset 1"));
+    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_secret(keypair, b"peerage reset 1"));
     let mut config = EndpointConfig::new(Arc::new(reset_key));
-    config.rng_seed(underlay.rng_seed).min_reset_interval(BETWEEN_RESETS);
+    config.rng_seed(underlay.rng_seed).min_reset_interval(MIN_RESET_INTERVAL);
     let ids = connection_ids(keypair);
     config.cid_generator(move || Box::new(ids.clone()));
-    let accepting = Accepting { server: server.clone(), mtu_discovery };
+    let accepting = AcceptConfig { server: server.clone(), mtu_discovery };
     let endpoint = Endpoint::new_with_abstract_socket(
         config,
         Some(server),
@@ -191,7 +195,7 @@ pub(crate) fn endpoint(
 }
 
 /// Restricts a transport config for callers that have not authenticated yet.
-fn unproven(mut config: TransportConfig) -> TransportConfig {
+fn restrict_for_preauth(mut config: TransportConfig) -> TransportConfig {
     config
         .max_concurrent_bidi_streams(UNPROVEN_STREAMS_MAX.into())
         .max_concurrent_uni_streams(0u32.into())
@@ -215,22 +219,22 @@ pub(crate) fn transport(mtu_discovery: bool) -> TransportConfig {
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
         .initial_rtt(INITIAL_RTT)
-        .congestion_controller_factory(Arc::new(Gauged::default()))
+        .congestion_controller_factory(Arc::new(ObservedCubicFactory::default()))
         .mtu_discovery_config(mtu_discovery.then_some(probing));
     config
 }
 
 fn connection_ids(keypair: &Keypair) -> ConnectionIds {
-    ConnectionIds::new(&derived(keypair, b"peerage connection ids 2"))
+    ConnectionIds::new(&derive_secret(keypair, b"peerage connection ids 2"))
 }
 
 /// Derives a 32-byte secret for `purpose` from the node key, so it is stable across restarts.
-fn derived(keypair: &Keypair, purpose: &[u8]) -> [u8; 32] {
+fn derive_secret(keypair: &Keypair, purpose: &[u8]) -> [u8; 32] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &keypair.seed());
     hmac::sign(&key, purpose).as_ref().try_into().expect("SHA-256 makes 32 bytes")
 }
 
-fn bound(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
+fn bind_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
     let socket = rustix::net::socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
     if address.is_ipv6() {
@@ -243,7 +247,7 @@ fn bound(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     Ok(socket.into())
 }
 
-fn no_ipv6(error: &io::Error) -> bool {
+fn is_ipv6_unavailable(error: &io::Error) -> bool {
     let codes = [rustix::io::Errno::AFNOSUPPORT, rustix::io::Errno::ADDRNOTAVAIL];
     codes.iter().any(|code| error.raw_os_error() == Some(code.raw_os_error()))
 }
@@ -259,7 +263,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_connections_of_an_earlier_start_are_reset_at_their_first_packet() {
+    async fn connections_of_an_earlier_boot_are_reset() {
         const PACKET_BYTES: usize = 60;
         let keypair = Keypair::from_seed([1; 32]);
         let underlay = Underlay::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -281,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_wildcard_takes_both_families_and_tells_its_port() {
+    async fn wildcard_is_dual_stack_and_reports_its_port() {
         let underlay = Underlay::bind((Ipv6Addr::UNSPECIFIED, 0).into()).unwrap();
         let port = underlay.local_address().unwrap().port();
         assert_ne!(port, 0);
@@ -292,9 +296,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_lack_of_ipv6_makes_an_ipv6_wildcard_fall_back() {
+    fn wildcard_falls_back_only_without_ipv6() {
         use rustix::io::Errno;
-        let lacks = |errno: Errno| no_ipv6(&io::Error::from(errno));
+        let lacks = |errno: Errno| is_ipv6_unavailable(&io::Error::from(errno));
         assert!(lacks(Errno::AFNOSUPPORT) && lacks(Errno::ADDRNOTAVAIL));
         assert!(!lacks(Errno::ADDRINUSE) && !lacks(Errno::ACCESS) && !lacks(Errno::MFILE));
     }
@@ -302,8 +306,8 @@ mod tests {
     #[test]
     fn derived_secrets_are_stable_and_differ_by_purpose_and_key() {
         let (mine, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
-        assert_eq!(derived(&mine, b"a"), derived(&mine, b"a"));
-        assert_ne!(derived(&mine, b"a"), derived(&mine, b"b"));
-        assert_ne!(derived(&mine, b"a"), derived(&other, b"a"));
+        assert_eq!(derive_secret(&mine, b"a"), derive_secret(&mine, b"a"));
+        assert_ne!(derive_secret(&mine, b"a"), derive_secret(&mine, b"b"));
+        assert_ne!(derive_secret(&mine, b"a"), derive_secret(&other, b"a"));
     }
 }

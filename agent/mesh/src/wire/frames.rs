@@ -112,8 +112,8 @@ where
     while frame.len() < length {
         let step = (length - frame.len()).min(STEP_BYTES.max(STEP_TIMES * frame.len()));
         frame.reserve(step);
-        let mut room = (&mut frame).limit(step);
-        if stream.read_buf(&mut room).await.map_err(FrameError::Stream)? == 0 {
+        let mut spare = (&mut frame).limit(step);
+        if stream.read_buf(&mut spare).await.map_err(FrameError::Stream)? == 0 {
             return Err(FrameError::CutShort);
         }
     }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_over_its_bound_is_refused_before_it_is_read_or_written() {
+    async fn oversized_frame_is_rejected_before_io() {
         let mut wire = Vec::new();
         let error = write_frame(&mut wire, &[0; 9], 8).await.unwrap_err();
         assert!(matches!(error, FrameError::TooLong { found: 9, bound: 8 }));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_within_a_frame_is_an_error() {
+    async fn truncated_frame_is_an_error() {
         for cut in 1..7 {
             let mut wire = &[0, 0, 0, 3, b'a', b'b', b'c'][..cut];
             assert!(matches!(read_frame(&mut wire, 8).await, Err(FrameError::CutShort)), "{cut}");

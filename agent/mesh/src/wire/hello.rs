@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_cluster::wire::{
-    Answer, CloseCode, HELLO_BYTES_MAX, Hello, Refusal, RefusalCode, TwinWord, WIRE_VERSION_OLDEST,
+    CloseCode, DuplicateIdentityProof, HELLO_BYTES_MAX, Hello, HelloResponse, Refusal, RefusalCode,
+    WIRE_VERSION_OLDEST,
 };
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use peerage_types::links::canonical;
-use peerage_types::time::HowLong;
+use peerage_types::time::HumanDuration;
 use quinn::{Connection, ConnectionError};
 use tokio::time::Instant;
 
@@ -68,9 +69,9 @@ pub trait Gate: Send + Sync + 'static {
 
 /// A gate that rejects all peers and has no hello, for a mesh that only dials the join protocol.
 #[derive(Debug, Clone, Copy)]
-pub struct Closed;
+pub struct ClosedGate;
 
-impl Gate for Closed {
+impl Gate for ClosedGate {
     fn hello(&self) -> Option<Hello> {
         None
     }
@@ -129,11 +130,11 @@ pub(crate) trait AnyGate: Send + Sync {
         remote: SocketAddr,
     ) -> Pin<Box<dyn Future<Output = Verdict> + Send + 'a>>;
     fn refused(&self, peer: NodeId, refusal: Refusal);
-    fn is_members(&self, address: IpAddr) -> bool;
+    fn is_member_address(&self, address: IpAddr) -> bool;
 }
 
 impl<G: Gate> AnyGate for G {
-    fn is_members(&self, address: IpAddr) -> bool {
+    fn is_member_address(&self, address: IpAddr) -> bool {
         Gate::is_members(self, address)
     }
 
@@ -161,7 +162,7 @@ impl<G: Gate> AnyGate for G {
 
 /// The result of a successful hello exchange.
 #[derive(Debug)]
-pub(crate) struct Greeted {
+pub(crate) struct HelloOutcome {
     pub(crate) hello: Arc<Hello>,
     /// How far the peer's wall clock is ahead of ours, accurate to [`SAMPLE_WAIT_MAX`] plus half a
     /// round trip. `None` if a hello was delayed for longer.
@@ -172,14 +173,14 @@ pub(crate) struct Greeted {
 
 /// Why the hello exchange failed. The connection is closed.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum GreetError {
+pub(crate) enum HelloError {
     #[error("this node is in no Data Center")]
     Standalone,
     #[error("refused: {0}")]
     RefusedByPeer(Refusal),
     #[error("refused here: {0}")]
     RefusedHere(Refusal),
-    #[error("no answer to the hello within {}", HowLong(HELLO_TIMEOUT))]
+    #[error("no answer to the hello within {}", HumanDuration(HELLO_TIMEOUT))]
     TooSlow,
     #[error("not a hello: {0}")]
     Malformed(String),
@@ -189,13 +190,13 @@ pub(crate) enum GreetError {
     Connection(#[from] ConnectionError),
 }
 
-impl From<FrameError> for GreetError {
+impl From<FrameError> for HelloError {
     fn from(error: FrameError) -> Self {
         Self::Malformed(error.to_string())
     }
 }
 
-impl From<DecodeError> for GreetError {
+impl From<DecodeError> for HelloError {
     fn from(error: DecodeError) -> Self {
         match error {
             DecodeError::Unknown(_) => Self::Newer(error),
@@ -206,51 +207,56 @@ impl From<DecodeError> for GreetError {
 
 /// Runs the dialler's side: sends the hello and authorizes the response. `supersedes` is the id of
 /// the connection that this one replaces.
-pub(crate) async fn greet(
+pub(crate) async fn initiate_hello(
     connection: &Connection,
     peer: NodeId,
     supersedes: Option<u64>,
     gate: &dyn AnyGate,
-) -> Result<Greeted, GreetError> {
+) -> Result<HelloOutcome, HelloError> {
     let exchange = async {
-        let ours = gate.hello().ok_or(GreetError::Standalone)?;
+        let ours = gate.hello().ok_or(HelloError::Standalone)?;
         let ours = Hello { supersedes, ..ours };
-        let said = Instant::now();
-        let theirs = match say_hello(connection, &ours).await? {
-            Answer::Hello(hello) => hello,
-            Answer::Refusal(refusal) => return Err(GreetError::RefusedByPeer(refusal)),
+        let sent = Instant::now();
+        let theirs = match send_hello(connection, &ours).await? {
+            HelloResponse::Hello(hello) => hello,
+            HelloResponse::Refusal(refusal) => return Err(HelloError::RefusedByPeer(refusal)),
         };
-        let waited = said.elapsed().saturating_sub(connection.rtt());
-        let clock_ahead_ms = clock_ahead_ms(&ours, &theirs, way_ms(connection), waited);
-        match judged(connection, peer, &theirs, gate).await {
-            Verdict::Welcome => Ok(Greeted { hello: Arc::new(theirs), clock_ahead_ms, supersedes }),
-            Verdict::Refuse(refusal) => Err(GreetError::RefusedHere(refusal)),
+        let waited = sent.elapsed().saturating_sub(connection.rtt());
+        let clock_ahead_ms = clock_ahead_ms(&ours, &theirs, one_way_delay_ms(connection), waited);
+        match authorize(connection, peer, &theirs, gate).await {
+            Verdict::Welcome => {
+                Ok(HelloOutcome { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
+            }
+            Verdict::Refuse(refusal) => Err(HelloError::RefusedHere(refusal)),
         }
     };
     let result = tokio::time::timeout(HELLO_TIMEOUT, exchange).await;
-    let result = result.unwrap_or(Err(GreetError::TooSlow));
+    let result = result.unwrap_or(Err(HelloError::TooSlow));
     if let Err(error) = &result {
-        close_for(connection, error);
+        close_with_error(connection, error);
     }
     result
 }
 
 /// Sends a hello on a new connection and reads the response.
-pub(crate) async fn say_hello(connection: &Connection, ours: &Hello) -> Result<Answer, GreetError> {
+pub(crate) async fn send_hello(
+    connection: &Connection,
+    ours: &Hello,
+) -> Result<HelloResponse, HelloError> {
     let (mut send, mut recv) = connection.open_bi().await?;
     write_frame(&mut send, &ours.encode(), HELLO_BYTES_MAX).await?;
     let answer = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;
-    Ok(Answer::decode(&answer)?)
+    Ok(HelloResponse::decode(&answer)?)
 }
 
 /// Runs the acceptor's side: reads the hello, authorizes it and responds.
-pub(crate) async fn welcome(
+pub(crate) async fn accept_hello(
     connection: &Connection,
     peer: NodeId,
     key: &Keypair,
     gate: &dyn AnyGate,
     trust: fn(&Connection),
-) -> Result<Greeted, GreetError> {
+) -> Result<HelloOutcome, HelloError> {
     let exchange = async {
         let (mut send, mut recv) = connection.accept_bi().await?;
         let hello = read_frame(&mut recv, HELLO_BYTES_MAX).await?.ok_or(FrameError::CutShort)?;
@@ -266,14 +272,15 @@ pub(crate) async fn welcome(
             }
             // Ask the gate even if this node is not in a cluster: its refusal explains how this
             // node left the last one.
-            (Ok(theirs), _) => judged(connection, peer, theirs, gate).await,
+            (Ok(theirs), _) => authorize(connection, peer, theirs, gate).await,
         };
         match (verdict, theirs, ours) {
             (Verdict::Welcome, Ok(theirs), Some(ours)) => {
-                let clock_ahead_ms = clock_ahead_ms(&ours, &theirs, -way_ms(connection), waited);
-                let starts = ours.start().zip(theirs.beside);
-                let word = starts.map(|(own, other)| TwinWord::sign(key, own, other));
-                let answer = Answer::Hello(Hello { word, ..ours }).encode();
+                let clock_ahead_ms =
+                    clock_ahead_ms(&ours, &theirs, -one_way_delay_ms(connection), waited);
+                let starts = ours.boot_id().zip(theirs.beside);
+                let word = starts.map(|(own, other)| DuplicateIdentityProof::sign(key, own, other));
+                let answer = HelloResponse::Hello(Hello { word, ..ours }).encode();
                 // Raise the limits first, since the peer may send more as soon as it reads the
                 // response.
                 trust(connection);
@@ -281,28 +288,28 @@ pub(crate) async fn welcome(
                 // This fails only if the stream is already closed.
                 let _ = send.finish();
                 let supersedes = theirs.supersedes;
-                Ok(Greeted { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
+                Ok(HelloOutcome { hello: Arc::new(theirs), clock_ahead_ms, supersedes })
             }
             (Verdict::Refuse(refusal), _, _) => {
-                let answer = Answer::Refusal(refusal.clone()).encode();
+                let answer = HelloResponse::Refusal(refusal.clone()).encode();
                 write_frame(&mut send, &answer, HELLO_BYTES_MAX).await?;
                 let _ = send.finish();
                 // If the connection were closed at once, the close could overtake the refusal.
                 let _ = tokio::time::timeout(REFUSAL_LINGER, send.stopped()).await;
-                Err(GreetError::RefusedHere(refusal))
+                Err(HelloError::RefusedHere(refusal))
             }
-            (Verdict::Welcome, _, _) => Err(GreetError::Standalone),
+            (Verdict::Welcome, _, _) => Err(HelloError::Standalone),
         }
     };
     let result = tokio::time::timeout(HELLO_TIMEOUT, exchange).await;
-    let result = result.unwrap_or(Err(GreetError::TooSlow));
+    let result = result.unwrap_or(Err(HelloError::TooSlow));
     if let Err(error) = &result {
-        close_for(connection, error);
+        close_with_error(connection, error);
     }
     result
 }
 
-async fn judged(
+async fn authorize(
     connection: &Connection,
     peer: NodeId,
     theirs: &Hello,
@@ -332,19 +339,19 @@ fn clock_ahead_ms(ours: &Hello, theirs: &Hello, later_ms: i64, waited: Duration)
 }
 
 /// Returns the one-way delay to the peer, estimated as half the RTT.
-fn way_ms(connection: &Connection) -> i64 {
+fn one_way_delay_ms(connection: &Connection) -> i64 {
     i64::try_from(connection.rtt().as_millis() / 2).unwrap_or(i64::MAX)
 }
 
-fn close_for(connection: &Connection, error: &GreetError) {
+fn close_with_error(connection: &Connection, error: &HelloError) {
     let code = match error {
-        GreetError::RefusedHere(_) => CloseCode::Refused,
-        GreetError::Malformed(_) => CloseCode::Protocol,
-        GreetError::TooSlow => CloseCode::TooSlow,
-        GreetError::Standalone
-        | GreetError::RefusedByPeer(_)
-        | GreetError::Newer(_)
-        | GreetError::Connection(_) => CloseCode::Done,
+        HelloError::RefusedHere(_) => CloseCode::Refused,
+        HelloError::Malformed(_) => CloseCode::Protocol,
+        HelloError::TooSlow => CloseCode::TooSlow,
+        HelloError::Standalone
+        | HelloError::RefusedByPeer(_)
+        | HelloError::Newer(_)
+        | HelloError::Connection(_) => CloseCode::Done,
     };
     connection.close(code.number().into(), error.to_string().as_bytes());
 }

@@ -25,7 +25,7 @@ impl ConnectionIds {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
 
-    fn tagged(&self, nonce: &[u8; NONCE_BYTES]) -> ConnectionId {
+    fn id_for_nonce(&self, nonce: &[u8; NONCE_BYTES]) -> ConnectionId {
         let tag = hmac::sign(&self.0, nonce);
         ConnectionId::new(&[nonce, &tag.as_ref()[..ID_BYTES - NONCE_BYTES]].concat())
     }
@@ -33,12 +33,12 @@ impl ConnectionIds {
 
 impl ConnectionIdGenerator for ConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        self.tagged(&rand::random())
+        self.id_for_nonce(&rand::random())
     }
 
     fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
         let nonce = id.first_chunk().ok_or(InvalidCid)?;
-        if self.tagged(nonce) == *id { Ok(()) } else { Err(InvalidCid) }
+        if self.id_for_nonce(nonce) == *id { Ok(()) } else { Err(InvalidCid) }
     }
 
     fn cid_len(&self) -> usize {
@@ -55,10 +55,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_start_knows_its_ids_and_no_others() {
+    fn only_own_ids_are_valid_after_a_restart() {
         let (later, other) = (ConnectionIds::new(&[1; 32]), ConnectionIds::new(&[2; 32]));
         assert!(later.validate(&ConnectionIds::new(&[1; 32]).generate_cid()).is_ok());
-        let id = later.tagged(&[7; NONCE_BYTES]);
+        let id = later.id_for_nonce(&[7; NONCE_BYTES]);
         assert!(id.len() == later.cid_len() && other.validate(&id).is_err());
         for at in 0..ID_BYTES {
             let mut changed = id;

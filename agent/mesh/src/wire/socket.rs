@@ -30,7 +30,7 @@ use tokio::sync::broadcast;
 use tokio::time::{Sleep, sleep};
 
 use super::batching::Batching;
-use super::unsent::Unsent;
+use super::send_errors::SendErrorLog;
 
 /// Capacity of the ICMP error channel. On overflow the oldest are dropped.
 pub(crate) const REFUSALS_MAX: usize = 64;
@@ -63,33 +63,33 @@ impl Default for Refusals {
 
 impl Refusals {
     /// Reports that the port at `address` is closed.
-    pub fn tell(&self, address: SocketAddr) {
+    pub fn report(&self, address: SocketAddr) {
         // There is no subscriber before the mesh starts or after it ends.
         let _ = self.0.send(canonical(address));
     }
 
-    pub(crate) fn listen(&self) -> broadcast::Receiver<SocketAddr> {
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<SocketAddr> {
         self.0.subscribe()
     }
 }
 
-type Waiting = Pin<Box<dyn Future<Output = io::Result<Ready>> + Send>>;
+type ReadinessFuture = Pin<Box<dyn Future<Output = io::Result<Ready>> + Send>>;
 
 /// A UDP socket for QUIC that reports ICMP port-unreachable errors.
-pub(crate) struct HearingSocket {
+pub(crate) struct IcmpAwareSocket {
     io: Arc<UdpSocket>,
     state: UdpSocketState,
     refusals: Refusals,
     /// The pending wait for packets or errors, if any.
-    waiting: Mutex<Option<Waiting>>,
+    waiting: Mutex<Option<ReadinessFuture>>,
     /// Whether the last send found the buffer full.
     full: AtomicBool,
     /// Throttled logging of send errors.
-    unsent: Unsent,
+    unsent: SendErrorLog,
     batching: Batching,
 }
 
-impl HearingSocket {
+impl IcmpAwareSocket {
     /// Wraps a bound socket. Needs a tokio runtime.
     ///
     /// # Errors
@@ -110,17 +110,17 @@ impl HearingSocket {
             refusals,
             waiting: Mutex::new(None),
             full: AtomicBool::new(false),
-            unsent: Unsent::default(),
+            unsent: SendErrorLog::default(),
             batching: Batching::default(),
         })
     }
 
-    fn tell_refusals(&self) {
+    fn drain_error_queue(&self) {
         for _ in 0..ERRORS_AT_A_TIME {
             // When the queue is empty, `try_io` clears the readiness, so that the next wait does
             // not return at once.
-            match self.io.try_io(Interest::ERROR, || refused(&self.io)) {
-                Ok(Some(address)) => self.refusals.tell(address),
+            match self.io.try_io(Interest::ERROR, || read_icmp_error(&self.io)) {
+                Ok(Some(address)) => self.refusals.report(address),
                 Ok(None) => {}
                 Err(_) => return,
             }
@@ -129,13 +129,14 @@ impl HearingSocket {
 }
 
 /// Pops one error from the queue. Returns its address if it is an ICMP port-unreachable error.
-fn refused(socket: &UdpSocket) -> io::Result<Option<SocketAddr>> {
-    let mut said = [0; ERROR_BYTES_MAX];
+fn read_icmp_error(socket: &UdpSocket) -> io::Result<Option<SocketAddr>> {
+    let mut control = [0; ERROR_BYTES_MAX];
     // The contents of the refused packet are not needed, only its address.
     let mut packet = [0; 1];
     let mut into = [IoSliceMut::new(&mut packet)];
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
-    let error = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut into, Some(&mut said), flags)?;
+    let error =
+        recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut into, Some(&mut control), flags)?;
     let is_refusal = error.cmsgs()?.any(|message| {
         let what = match message {
             ControlMessageOwned::Ipv4RecvErr(what, _)
@@ -151,13 +152,13 @@ fn refused(socket: &UdpSocket) -> io::Result<Option<SocketAddr>> {
     }))
 }
 
-impl AsyncUdpSocket for HearingSocket {
+impl AsyncUdpSocket for IcmpAwareSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room { socket: self, pause: None })
+        Box::pin(SendBufferPoller { socket: self, pause: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.batching.note(transmit.segment_size.unwrap_or(transmit.contents.len()));
+        self.batching.record(transmit.segment_size.unwrap_or(transmit.contents.len()));
         let full = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
         for _ in 1..SEND_TRIES_MAX {
             match self.state.try_send((&*self.io).into(), transmit) {
@@ -171,7 +172,7 @@ impl AsyncUdpSocket for HearingSocket {
         // If the last try fails too, the packet counts as lost.
         let result = match self.state.try_send((&*self.io).into(), transmit) {
             Err(error) if !full(&error) => {
-                self.unsent.tell(transmit.destination, &error);
+                self.unsent.log(transmit.destination, &error);
                 Ok(())
             }
             result => result,
@@ -196,7 +197,7 @@ impl AsyncUdpSocket for HearingSocket {
             let ready = ready!(ready.as_mut().poll(cx));
             *waiting = None;
             if ready?.is_error() {
-                self.tell_refusals();
+                self.drain_error_queue();
             }
             let receive = || self.state.recv((&*self.io).into(), bufs, meta);
             match self.io.try_io(Interest::READABLE, receive) {
@@ -231,7 +232,7 @@ impl AsyncUdpSocket for HearingSocket {
     }
 }
 
-impl fmt::Debug for HearingSocket {
+impl fmt::Debug for IcmpAwareSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("IcmpAwareSocket").field("io", &self.io).finish_non_exhaustive()
     }
@@ -240,12 +241,12 @@ impl fmt::Debug for HearingSocket {
 /// Waits for space in the send buffer by sleeping for [`FULL_PAUSE`], which is acceptable because a
 /// full buffer is rare. tokio reports a socket as permanently writable after an error, so waiting
 /// for readiness would spin.
-struct Room {
-    socket: Arc<HearingSocket>,
+struct SendBufferPoller {
+    socket: Arc<IcmpAwareSocket>,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-impl UdpPoller for Room {
+impl UdpPoller for SendBufferPoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.pause.is_none() && self.socket.full.swap(false, Ordering::Relaxed) {
             self.pause = Some(Box::pin(sleep(FULL_PAUSE)));
@@ -258,7 +259,7 @@ impl UdpPoller for Room {
     }
 }
 
-impl fmt::Debug for Room {
+impl fmt::Debug for SendBufferPoller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SendBufferPoller").finish_non_exhaustive()
     }
@@ -275,19 +276,19 @@ mod tests {
 
     const BOUND: Duration = Duration::from_secs(5);
 
-    fn socket(address: impl Into<SocketAddr>) -> Option<(Arc<HearingSocket>, Refusals)> {
+    fn socket(address: impl Into<SocketAddr>) -> Option<(Arc<IcmpAwareSocket>, Refusals)> {
         let refusals = Refusals::default();
         let socket = std::net::UdpSocket::bind(address.into()).ok()?;
-        Some((Arc::new(HearingSocket::new(socket, refusals.clone()).unwrap()), refusals))
+        Some((Arc::new(IcmpAwareSocket::new(socket, refusals.clone()).unwrap()), refusals))
     }
 
-    fn send(socket: &HearingSocket, destination: SocketAddr, contents: &[u8]) {
+    fn send(socket: &IcmpAwareSocket, destination: SocketAddr, contents: &[u8]) {
         let transmit =
             Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
         socket.try_send(&transmit).unwrap();
     }
 
-    async fn receive(socket: &HearingSocket) -> Vec<u8> {
+    async fn receive(socket: &IcmpAwareSocket) -> Vec<u8> {
         let mut buffer = [0; 2048];
         let mut meta = [RecvMeta::default()];
         let count =
@@ -297,23 +298,23 @@ mod tests {
     }
 
     /// Returns an address with a closed port.
-    fn closed(ip: impl Into<std::net::IpAddr>) -> SocketAddr {
+    fn closed_port(ip: impl Into<std::net::IpAddr>) -> SocketAddr {
         std::net::UdpSocket::bind(SocketAddr::new(ip.into(), 0)).unwrap().local_addr().unwrap()
     }
 
     #[tokio::test]
-    async fn a_closed_port_is_told_and_no_packet_pays_for_it() {
+    async fn closed_port_is_reported_without_losing_packets() {
         let mut cases =
-            vec![(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), closed(Ipv4Addr::LOCALHOST))];
+            vec![(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), closed_port(Ipv4Addr::LOCALHOST))];
         if std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
             let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-            let port = closed(Ipv4Addr::LOCALHOST).port();
+            let port = closed_port(Ipv4Addr::LOCALHOST).port();
             cases.push((wildcard, (Ipv4Addr::LOCALHOST.to_ipv6_mapped(), port).into()));
-            cases.push((wildcard, closed(Ipv6Addr::LOCALHOST)));
+            cases.push((wildcard, closed_port(Ipv6Addr::LOCALHOST)));
         }
         for (bind, dead) in cases {
             let (socket, refusals) = socket(bind).unwrap();
-            let mut told = refusals.listen();
+            let mut reports = refusals.subscribe();
             let mut alive = dead;
             let other = std::net::UdpSocket::bind(SocketAddr::new(dead.ip(), 0)).unwrap();
             other.set_read_timeout(Some(BOUND)).unwrap();
@@ -334,14 +335,14 @@ mod tests {
                 assert_eq!(other.recv(&mut buffer).unwrap(), 1);
                 assert_eq!(buffer[0], n, "nothing was lost on the way to {alive}");
             }
-            let first = tokio::time::timeout(BOUND, told.recv()).await.expect("it is reported");
+            let first = tokio::time::timeout(BOUND, reports.recv()).await.expect("it is reported");
             assert_eq!(first.unwrap(), canonical(dead));
         }
     }
 
     /// A broadcast without `SO_BROADCAST` stands in for any packet that the kernel rejects.
     #[tokio::test]
-    async fn a_packet_that_the_kernel_does_not_take_is_lost_and_told_once_in_plain_words() {
+    async fn send_error_drops_the_packet_and_is_logged_once() {
         let (socket, _) = socket((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         let lines = Arc::new(Mutex::new(Vec::new()));
         let writer = Lines(lines.clone());
@@ -373,18 +374,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_alone_wakes_the_reader() {
+    async fn icmp_error_alone_wakes_the_reader() {
         let (socket, refusals) = socket((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let mut told = refusals.listen();
+        let mut reports = refusals.subscribe();
         let reader = {
             let socket = socket.clone();
             tokio::spawn(async move { receive(&socket).await })
         };
         tokio::task::yield_now().await;
-        let dead = closed(Ipv4Addr::LOCALHOST);
+        let dead = closed_port(Ipv4Addr::LOCALHOST);
         send(&socket, dead, b"is anybody there?");
-        let told = tokio::time::timeout(BOUND, told.recv()).await.expect("it is reported");
-        assert_eq!(told.unwrap(), dead);
+        let reports = tokio::time::timeout(BOUND, reports.recv()).await.expect("it is reported");
+        assert_eq!(reports.unwrap(), dead);
         assert!(!reader.is_finished(), "there is nothing to read");
         reader.abort();
     }

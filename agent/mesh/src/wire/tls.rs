@@ -38,7 +38,7 @@ const PKCS8_PREFIX: [u8; 16] = [
 /// The dialled host presented a different key than expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the host there is node {}, not {}", found.short(), expected.short())]
-pub(crate) struct WrongKey {
+pub(crate) struct WrongKeyError {
     /// The node that was dialled.
     pub(crate) expected: NodeId,
     /// The node that answered.
@@ -66,13 +66,13 @@ impl Identity {
     }
 
     /// Whether `node` is this node itself.
-    pub(crate) fn is_of(&self, node: NodeId) -> bool {
+    pub(crate) fn is_self(&self, node: NodeId) -> bool {
         self.own == node
     }
 
     /// Returns a server config for both ALPN protocols that accepts any client that proves its key.
     pub(crate) fn server(&self) -> Result<QuicServerConfig, Error> {
-        let verifier = AnyKey { provider: self.provider.clone() };
+        let verifier = AnyKeyVerifier { provider: self.provider.clone() };
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
@@ -89,9 +89,10 @@ impl Identity {
         &self,
         expected: NodeId,
         alpn: &[u8],
-    ) -> Result<(QuicClientConfig, Arc<OnceLock<WrongKey>>), Error> {
+    ) -> Result<(QuicClientConfig, Arc<OnceLock<WrongKeyError>>), Error> {
         let wrong = Arc::new(OnceLock::new());
-        let verifier = OneKey { expected, wrong: wrong.clone(), provider: self.provider.clone() };
+        let verifier =
+            PinnedKeyVerifier { expected, wrong: wrong.clone(), provider: self.provider.clone() };
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
@@ -168,13 +169,13 @@ fn not_tls13<T>() -> Result<T, Error> {
 
 /// The dialler's verifier, which accepts only the expected node's key.
 #[derive(Debug)]
-struct OneKey {
+struct PinnedKeyVerifier {
     expected: NodeId,
-    wrong: Arc<OnceLock<WrongKey>>,
+    wrong: Arc<OnceLock<WrongKeyError>>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for OneKey {
+impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
         spki: &CertificateDer<'_>,
@@ -186,7 +187,7 @@ impl ServerCertVerifier for OneKey {
         match node_of(spki) {
             Some(found) if found == self.expected => Ok(ServerCertVerified::assertion()),
             Some(found) => {
-                let wrong = WrongKey { expected: self.expected, found };
+                let wrong = WrongKeyError { expected: self.expected, found };
                 // A handshake presents only one key, so the cell is still empty.
                 let _ = self.wrong.set(wrong);
                 Err(CertificateError::Other(OtherError(Arc::new(wrong))).into())
@@ -225,11 +226,11 @@ impl ServerCertVerifier for OneKey {
 /// The acceptor's verifier, which accepts any Ed25519 key. Authorization happens in the hello
 /// exchange.
 #[derive(Debug)]
-struct AnyKey {
+struct AnyKeyVerifier {
     provider: Arc<CryptoProvider>,
 }
 
-impl ClientCertVerifier for AnyKey {
+impl ClientCertVerifier for AnyKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -7,17 +7,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use peerage_base::repeats::Lines;
+use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_base::resolver::Resolver;
-use peerage_cluster::admission::exchange::{JoinerFrame, MemberFrame, wait_for_joiners};
+use peerage_cluster::admission::exchange::{JoinerFrame, MemberFrame, join_batch_delay};
 use peerage_cluster::admission::refusal::Refusal;
-use peerage_cluster::admission::verdict::Judged;
-use peerage_cluster::door::Source;
-use peerage_cluster::roster::{JOIN_DOOR, Roster, member_path};
-use peerage_crdt::sync::{Seen, chunks, floor_parts};
-use peerage_crdt::{Actor, Holdings, Replica};
+use peerage_cluster::admission::verdict::ValidatedJoin;
+use peerage_cluster::preauth::Source;
+use peerage_cluster::roster::{Roster, VIA_JOIN, member_path};
+use peerage_crdt::sync::{ProvenVector, chunks, watermark_fragments};
+use peerage_crdt::{Actor, Replica, ReplicaSnapshot};
 use peerage_host::clock::Clock;
-use peerage_mesh::JoinDoor;
+use peerage_mesh::PendingJoin;
 use peerage_model::access::Access;
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
@@ -25,12 +25,14 @@ use quinn::{Connection, RecvStream, SendStream};
 use tokio::time::timeout;
 use tracing::info;
 
-use super::dialling_back::reach;
-use super::exchange::{AdmissionError, FRAME_TIMEOUT, first_request, in_time, read, refuse, write};
-use super::judging::{Asks, Bench};
-use super::pending::{Forgotten, Pending};
-use super::surroundings::Surroundings;
-use crate::replica::{ReplicaHandle, Untransacted, Views};
+use super::dial_back::dial_back;
+use super::exchange::{
+    AdmissionError, FRAME_TIMEOUT, read, read_request, refuse, with_preauth_timeout, write,
+};
+use super::pending::{PendingAdmissionGuard, PendingAdmissions};
+use super::transport::AdmissionTransport;
+use super::validate::{AdmissionContext, JoinAttempt};
+use crate::replica::{ReplicaHandle, TransactionError, Views};
 
 /// Admits joiners on a seed node.
 pub struct Admitter<S> {
@@ -45,7 +47,7 @@ pub struct Admitter<S> {
     /// The DNS resolver.
     pub names: Resolver,
     /// Admissions in progress here, or announced by other members.
-    pub pending: Arc<Pending>,
+    pub pending: Arc<PendingAdmissions>,
     /// Throttles log messages about rejected joiners.
     pub refusals: Arc<Refusals>,
     /// The clock.
@@ -53,27 +55,27 @@ pub struct Admitter<S> {
 }
 
 /// A log throttle for rejected joiners, keyed by source and reason.
-pub type Refusals = Lines<(Source, &'static str)>;
+pub type Refusals = KeyedLogThrottle<(Source, &'static str)>;
 
 /// Why an admission was aborted. Only `Refused` is sent to the joiner.
-enum Stop {
+enum AdmitAbort {
     Refused(Refusal),
     Failed(AdmissionError),
 }
 
-impl From<Refusal> for Stop {
+impl From<Refusal> for AdmitAbort {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl<E: Into<AdmissionError>> From<E> for Stop {
+impl<E: Into<AdmissionError>> From<E> for AdmitAbort {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
     }
 }
 
-impl<S: Surroundings> Admitter<S> {
+impl<S: AdmissionTransport> Admitter<S> {
     /// Serves one joiner until it is admitted or rejected.
     ///
     /// # Errors
@@ -82,20 +84,20 @@ impl<S: Surroundings> Admitter<S> {
         &self,
         connection: &Connection,
         joiner: NodeId,
-        at_door: JoinDoor,
+        pending_join: PendingJoin,
     ) -> Result<(), AdmissionError> {
-        let (mut send, mut recv) = in_time(connection.accept_bi()).await??;
-        let (request, binding) = match first_request(connection, &mut recv).await? {
+        let (mut send, mut recv) = with_preauth_timeout(connection.accept_bi()).await??;
+        let (request, binding) = match read_request(connection, &mut recv).await? {
             Ok(request) => request,
             Err(refusal) => return refuse(&mut send, refusal).await,
         };
-        let Some(_served) = self.pending.serve(joiner, connection.remote_address()) else {
+        let Some(_served) = self.pending.try_serve(joiner, connection.remote_address()) else {
             let cause = "another host with this node's key is being admitted right now".to_owned();
             return refuse(&mut send, Refusal::Busy(cause)).await;
         };
-        let asks = Asks { request, joiner, binding, remote: connection.remote_address() };
-        if asks.request.only_looks {
-            return match self.would_admit(&asks, at_door).await {
+        let attempt = JoinAttempt { request, joiner, binding, remote: connection.remote_address() };
+        if attempt.request.only_looks {
+            return match self.dry_run(&attempt, pending_join).await {
                 Ok(member) => {
                     write(&mut send, &MemberFrame::Welcome { member }).await?;
                     let _ = send.finish();
@@ -105,33 +107,37 @@ impl<S: Surroundings> Admitter<S> {
                 Err(refusal) => refuse(&mut send, refusal).await,
             };
         }
-        match self.admit(connection, &mut send, &mut recv, &asks, at_door).await {
+        match self.admit(connection, &mut send, &mut recv, &attempt, pending_join).await {
             Ok(judged) => {
                 info!(name = %judged.name, node = %joiner.short(), "admitted");
                 // The joiner closes once it has the last frame on disk.
                 let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
                 Ok(())
             }
-            Err(Stop::Refused(refusal)) => {
+            Err(AdmitAbort::Refused(refusal)) => {
                 let source = Source::from(connection.remote_address().ip());
-                if let Some(repeated) = self.refusals.come((source, refusal.code())) {
-                    let (name, node) = (&asks.request.name, joiner.short());
+                if let Some(repeated) = self.refusals.record((source, refusal.code())) {
+                    let (name, node) = (&attempt.request.name, joiner.short());
                     info!(name, %node, cause = %refusal, "not admitted{repeated}");
                 }
                 refuse(&mut send, refusal).await
             }
-            Err(Stop::Failed(error)) => Err(error),
+            Err(AdmitAbort::Failed(error)) => Err(error),
         }
     }
 
     /// Performs a dry run with local knowledge only. Other members are not notified, so no other
     /// joiner has to wait. Returns this member's name.
-    async fn would_admit(&self, asks: &Asks, at_door: JoinDoor) -> Result<String, Refusal> {
-        let judged = self.judge(asks)?;
+    async fn dry_run(
+        &self,
+        attempt: &JoinAttempt,
+        pending_join: PendingJoin,
+    ) -> Result<String, Refusal> {
+        let judged = self.validate(attempt)?;
         let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
-        let _turn = at_door.proven().await.ok_or_else(busy)?;
+        let _turn = pending_join.into_turn().await.ok_or_else(busy)?;
         self.check_gone(&judged).await?;
-        self.check_reachable(asks).await?;
+        self.check_reachable(attempt).await?;
         Ok(self.roster().name_of(&self.me))
     }
 
@@ -140,40 +146,41 @@ impl<S: Surroundings> Admitter<S> {
         connection: &Connection,
         send: &mut SendStream,
         recv: &mut RecvStream,
-        asks: &Asks,
-        at_door: JoinDoor,
-    ) -> Result<Judged, Stop> {
-        let joiner = asks.joiner;
-        let judged = self.judge(asks)?;
+        attempt: &JoinAttempt,
+        pending_join: PendingJoin,
+    ) -> Result<ValidatedJoin, AdmitAbort> {
+        let joiner = attempt.joiner;
+        let judged = self.validate(attempt)?;
         let busy = || Refusal::Busy("too many nodes are joining right now".to_owned());
-        let _turn = at_door.proven().await.ok_or_else(busy)?;
-        let _pending = Forgotten { pending: &self.pending, invite: judged.terms.invite, joiner };
+        let _turn = pending_join.into_turn().await.ok_or_else(busy)?;
+        let _pending =
+            PendingAdmissionGuard { pending: &self.pending, invite: judged.terms.invite, joiner };
         if judged.already {
-            self.check_copy(joiner).await?;
+            self.check_not_cloned(joiner).await?;
         } else {
             self.check_uses(&judged.terms, joiner).await?;
         }
         self.check_gone(&judged).await?;
-        let seen = self.check_reachable(asks).await?;
-        let comes_alone = judged.terms.needs_asking(self.me);
-        let preparing = (!comes_alone).then(|| self.pending.together.prepare());
+        let seen = self.check_reachable(attempt).await?;
+        let comes_alone = judged.terms.needs_usage_query(self.me);
+        let preparing = (!comes_alone).then(|| self.pending.batch.prepare());
         let member = self.roster().name_of(&self.me);
         write(send, &MemberFrame::Welcome { member }).await?;
-        let given = |replica: &Replica| (replica.holdings(), replica.agreements());
-        let (Holdings { changes, vector, tallies, floor }, agreements) =
+        let given = |replica: &Replica| (replica.snapshot(), replica.gc_round_count());
+        let (ReplicaSnapshot { changes, vector, tallies, floor }, agreements) =
             self.replica.read(given).await?;
         for changes in chunks(&changes) {
             write(send, &MemberFrame::Changes(changes)).await?;
         }
-        for part in floor_parts(&floor) {
+        for part in watermark_fragments(&floor) {
             write(send, &MemberFrame::Floor(part)).await?;
         }
-        write(send, &MemberFrame::Done(Seen { vector, tallies })).await?;
+        write(send, &MemberFrame::Done(ProvenVector { vector, tallies })).await?;
         if read(recv).await? != JoinerFrame::Ready {
             return Err(AdmissionError::Joiner("said something out of turn").into());
         }
         if let Some(preparing) = preparing {
-            preparing.ready(wait_for_joiners(self.roster().count())).await;
+            preparing.wait_for_batch(join_batch_delay(self.roster().count())).await;
             // The joiner may have given up meanwhile.
             connection.close_reason().map_or(Ok(()), Err)?;
         }
@@ -183,7 +190,7 @@ impl<S: Surroundings> Admitter<S> {
             self.check_uses(&judged.terms, joiner).await?;
             self.check_gone(&judged).await?;
         }
-        let judged = self.write_admission(judged, asks, &seen, agreements).await?;
+        let judged = self.write_admission(judged, attempt, &seen, agreements).await?;
         // Include the removal of the replaced member, so that the joiner sees that it holds the
         // name.
         let records = [Some(joiner), judged.replaces].map(|node| node.map(|id| member_path(&id)));
@@ -203,13 +210,13 @@ impl<S: Surroundings> Admitter<S> {
         self.replica.views().borrow().roster.clone()
     }
 
-    fn judge(&self, asks: &Asks) -> Result<Judged, Refusal> {
-        self.bench().judge(&self.roster(), asks)
+    fn validate(&self, attempt: &JoinAttempt) -> Result<ValidatedJoin, Refusal> {
+        self.admission_context().validate(&self.roster(), attempt)
     }
 
     /// Returns the current inputs for validation, other than the roster.
-    fn bench(&self) -> Bench {
-        Bench {
+    fn admission_context(&self) -> AdmissionContext {
+        AdmissionContext {
             me: self.me,
             datacenter: self.datacenter,
             wall_ms: self.clock.now().wall_ms,
@@ -219,14 +226,14 @@ impl<S: Surroundings> Admitter<S> {
 
     /// Dials the joiner back. Returns the observed addresses at which it responded, in addition to
     /// its advertised ones.
-    async fn check_reachable(&self, asks: &Asks) -> Result<Vec<SocketAddr>, Refusal> {
-        let Asks { request, joiner, remote, .. } = asks;
-        let (surroundings, joiner) = (self.surroundings.clone(), *joiner);
+    async fn check_reachable(&self, attempt: &JoinAttempt) -> Result<Vec<SocketAddr>, Refusal> {
+        let JoinAttempt { request, joiner, remote, .. } = attempt;
+        let (transport, joiner) = (self.surroundings.clone(), *joiner);
         let dial = move |address| {
-            let surroundings = surroundings.clone();
-            async move { surroundings.dial_back(joiner, address).await }
+            let transport = transport.clone();
+            async move { transport.dial_back(joiner, address).await }
         };
-        let reached = reach(&request.addresses, *remote, &self.names, dial).await;
+        let reached = dial_back(&request.addresses, *remote, &self.names, dial).await;
         let shown = |at: &Address| at.clone().canonical().to_string();
         reached.map_err(|cause| Refusal::Unreachable {
             member: self.roster().name_of(&self.me),
@@ -237,38 +244,41 @@ impl<S: Surroundings> Admitter<S> {
 
     /// Validates again and writes in one transaction, so that two joiners cannot take the same name
     /// here. `seen` holds the joiner's observed addresses. `agreements` is the value of
-    /// [`Replica::agreements`] when the joiner received its snapshot.
+    /// [`Replica::gc_rounds`] when the joiner received its snapshot.
     async fn write_admission(
         &self,
-        judged: Judged,
-        asks: &Asks,
+        judged: ValidatedJoin,
+        attempt: &JoinAttempt,
         seen: &[SocketAddr],
         agreements: u64,
-    ) -> Result<Judged, Stop> {
-        let (bench, asks, replaces) = (self.bench(), asks.clone(), judged.replaces);
+    ) -> Result<ValidatedJoin, AdmitAbort> {
+        let (context, attempt, replaces) =
+            (self.admission_context(), attempt.clone(), judged.replaces);
         let seen = seen.to_vec();
-        let actor = Actor { who: judged.terms.issuer_name.clone(), via: JOIN_DOOR.into() };
+        let actor = Actor { who: judged.terms.issuer_name.clone(), via: VIA_JOIN.into() };
         let decide = move |replica: &Replica, views: &Views| {
-            let judged = bench.judge(&views.roster, &asks)?;
+            let judged = context.validate(&views.roster, &attempt)?;
             if judged.replaces != replaces {
                 // Another member has the name now, and nobody has checked whether that one is gone.
                 return Err(Refusal::Busy("the name is just being given to another".into()));
             }
-            if replica.agreements() != agreements {
+            if replica.gc_round_count() != agreements {
                 // A GC round has completed, and the joiner may lack changes below the new
                 // watermark.
-                return Err(Refusal::Busy("the members have just garbage-collected deleted settings".into()));
+                return Err(Refusal::Busy(
+                    "the members have just garbage-collected deleted settings".into(),
+                ));
             }
-            let mut edits = bench.admitting(&views.roster, &judged, &asks, &seen);
+            let mut edits = context.admission_edits(&views.roster, &judged, &attempt, &seen);
             if let Some(replaced) = judged.replaces {
-                edits.extend(Access::handing_over(replica, replaced, asks.joiner));
+                edits.extend(Access::replace_node_edits(replica, replaced, attempt.joiner));
             }
             Ok((judged, edits))
         };
         let written = self.replica.transact(actor, false, decide).await;
         let (judged, _) = written.map_err(|why| match why {
-            Untransacted::Decided(refusal) => Stop::Refused(refusal),
-            Untransacted::Failed(failure) => Stop::Failed(AdmissionError::Own(failure)),
+            TransactionError::Decided(refusal) => AdmitAbort::Refused(refusal),
+            TransactionError::Failed(failure) => AdmitAbort::Failed(AdmissionError::Own(failure)),
         })?;
         if let Some(replaced) = judged.replaces {
             info!(name = %judged.name, old = %replaced.short(), "replaced");

@@ -14,7 +14,7 @@ use crate::replica::WriteFailure;
 
 /// Timeout for an unauthenticated peer to send its request or read a refusal. Short, because slots
 /// are limited.
-const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
+const PREAUTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the joiner's next frame.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,11 +48,11 @@ pub fn binding(connection: &Connection) -> Result<Binding, Refusal> {
 /// A joiner's initial request, or the reason for rejecting it.
 pub(super) type FirstRequest = Result<(JoinRequest, Binding), Refusal>;
 
-pub(super) async fn first_request(
+pub(super) async fn read_request(
     connection: &Connection,
     recv: &mut RecvStream,
 ) -> Result<FirstRequest, AdmissionError> {
-    let frame = in_time(read_frame(recv, REQUEST_BYTES_MAX)).await??;
+    let frame = with_preauth_timeout(read_frame(recv, REQUEST_BYTES_MAX)).await??;
     let frame = frame.ok_or(AdmissionError::Joiner("said nothing"))?;
     Ok(match JoinerFrame::decode(&frame) {
         Ok(JoinerFrame::Request(request)) => binding(connection).map(|b| (request, b)),
@@ -65,12 +65,12 @@ pub(super) async fn refuse(send: &mut SendStream, refusal: Refusal) -> Result<()
     write(send, &MemberFrame::Refused(refusal)).await?;
     let _ = send.finish();
     // The connection stays open until the joiner has the last frame.
-    let _ = timeout(STRANGER_TIMEOUT, send.stopped()).await;
+    let _ = timeout(PREAUTH_TIMEOUT, send.stopped()).await;
     Ok(())
 }
 
 pub(super) async fn read(recv: &mut RecvStream) -> Result<JoinerFrame, AdmissionError> {
-    let frame = within(read_frame(recv, REQUEST_BYTES_MAX)).await??;
+    let frame = with_frame_timeout(read_frame(recv, REQUEST_BYTES_MAX)).await??;
     let frame = frame.ok_or(AdmissionError::Joiner("hung up before it was ready"))?;
     JoinerFrame::decode(&frame).map_err(|_| AdmissionError::Joiner("sent what does not read"))
 }
@@ -79,13 +79,17 @@ pub(super) async fn write(
     send: &mut SendStream,
     frame: &MemberFrame,
 ) -> Result<(), AdmissionError> {
-    Ok(within(write_frame(send, &frame.encode(), FRAME_BYTES_MAX)).await??)
+    Ok(with_frame_timeout(write_frame(send, &frame.encode(), FRAME_BYTES_MAX)).await??)
 }
 
-pub(super) async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, AdmissionError> {
-    timeout(STRANGER_TIMEOUT, step).await.map_err(|_| AdmissionError::Joiner("said nothing"))
+pub(super) async fn with_preauth_timeout<T>(
+    step: impl Future<Output = T>,
+) -> Result<T, AdmissionError> {
+    timeout(PREAUTH_TIMEOUT, step).await.map_err(|_| AdmissionError::Joiner("said nothing"))
 }
 
-pub(super) async fn within<T>(step: impl Future<Output = T>) -> Result<T, AdmissionError> {
+pub(super) async fn with_frame_timeout<T>(
+    step: impl Future<Output = T>,
+) -> Result<T, AdmissionError> {
     timeout(FRAME_TIMEOUT, step).await.map_err(|_| AdmissionError::Joiner("fell silent"))
 }

@@ -13,23 +13,23 @@ use peerage_cluster::admission::verdict::{JoinRequest, prove};
 use peerage_cluster::invitation::{Invitation, JoinInformation, Secret, Seed};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
-use peerage_crdt::sync::{FRAME_BYTES_MAX, Seen, verified};
-use peerage_crdt::{Floor, Holdings, Limits, Outputs, Replica, Return, SignedChange};
+use peerage_crdt::sync::{FRAME_BYTES_MAX, ProvenVector, verify_changes};
+use peerage_crdt::{GcWatermark, Limits, Outputs, Replica, ReplicaSnapshot, Resync, SignedChange};
 use peerage_host::clock::Clock;
-use peerage_mesh::{read_frame, too_narrow, write_frame};
+use peerage_mesh::{mtu_hint, read_frame, write_frame};
 use peerage_store::{Store, StoreError};
 use peerage_types::address::Address;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use peerage_types::links::canonical;
-use peerage_types::time::HowLong;
+use peerage_types::time::HumanDuration;
 use quinn::{Connection, RecvStream, SendStream};
 use rand::RngExt;
 use serde_bytes::ByteBuf;
 use tokio::time::{Instant, timeout};
 
-use super::steps::Steps;
+use super::steps::JoinProgress;
 use crate::admission::binding;
 
 /// Timeout for dialling one address of a seed.
@@ -50,13 +50,13 @@ const BUSY_WAIT_MS: std::ops::Range<u64> = 50..500;
 const FULL_TRIES: usize = 8;
 
 /// Disk space in bytes reserved for the admission and the agent's own metadata.
-const ROOM_FOR_THE_ADMISSION: usize = 64 * 1024;
+const ADMISSION_RESERVE_BYTES: usize = 64 * 1024;
 
 /// Why joining failed. This node is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// No seed answers.
-    #[error("no seed of the Join Information can be reached; tried for {}: {}", HowLong(*.after), .tried.join("; "))]
+    #[error("no seed of the Join Information can be reached; tried for {}: {}", HumanDuration(*.after), .tried.join("; "))]
     Unreachable {
         /// Each address with its error.
         tried: Vec<String>,
@@ -90,9 +90,9 @@ pub enum JoinError {
 
 impl JoinError {
     /// Whether another seed might admit this node.
-    fn is_of_one_seed(&self) -> bool {
+    fn is_seed_specific(&self) -> bool {
         match self {
-            Self::Refused { refusal, .. } => refusal.is_of_this_member(),
+            Self::Refused { refusal, .. } => refusal.is_seed_specific(),
             Self::BrokeOff(_) | Self::Newer(_) => true,
             Self::Unreachable { .. } | Self::Disk { .. } => false,
         }
@@ -115,23 +115,23 @@ impl JoinError {
 }
 
 /// The result of a round in which no seed admitted this node.
-struct Declined {
+struct FailedJoinRound {
     /// The most informative error.
     error: JoinError,
     /// Whether a retry with one of the seeds might succeed.
-    may_pass: bool,
+    is_transient: bool,
 }
 
-impl Declined {
-    fn and(self, next: Self) -> Self {
-        let may_pass = self.may_pass || next.may_pass;
+impl FailedJoinRound {
+    fn merge(self, next: Self) -> Self {
+        let may_pass = self.is_transient || next.is_transient;
         let error = if next.error.weight() >= self.error.weight() { next } else { self }.error;
-        Self { error, may_pass }
+        Self { error, is_transient: may_pass }
     }
 }
 
 /// A seed that has accepted the request, with the stream for the rest of the exchange.
-struct Welcomed {
+struct SeedSession {
     seed: String,
     send: SendStream,
     recv: RecvStream,
@@ -168,7 +168,7 @@ pub struct Joiner {
     /// The clock.
     pub clock: Clock,
     /// Where progress is recorded.
-    pub steps: Steps,
+    pub steps: JoinProgress,
 }
 
 /// Dials on the join protocol.
@@ -178,19 +178,19 @@ pub trait Dialler: Send + Sync {
         &self,
         node: NodeId,
         address: Address,
-    ) -> impl Future<Output = Result<Connection, NotDialled>> + Send;
+    ) -> impl Future<Output = Result<Connection, SeedDialError>> + Send;
 }
 
 /// Why dialling a seed failed.
 #[derive(Debug)]
-pub enum NotDialled {
+pub enum SeedDialError {
     /// The host is at capacity and refused the connection.
     Full,
     /// Any other failure, as a message.
     Failed(String),
 }
 
-impl fmt::Display for NotDialled {
+impl fmt::Display for SeedDialError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full => f.write_str("it cannot accept more connections right now, try again"),
@@ -212,14 +212,15 @@ impl Joiner {
     ) -> Result<Admission, JoinError> {
         let until = Instant::now() + BUSY_FOR;
         let invitation = &information.invitation;
-        let ask =
-            |connection: Connection| async move { self.ask(invitation, secret, &connection).await };
+        let ask = |connection: Connection| async move {
+            self.join_via(invitation, secret, &connection).await
+        };
         loop {
-            let declined = match self.ask_all(invitation, dialler, ask).await {
+            let declined = match self.try_seeds(invitation, dialler, ask).await {
                 Ok(admission) => return Ok(admission),
                 Err(declined) => declined,
             };
-            if !declined.may_pass || Instant::now() > until {
+            if !declined.is_transient || Instant::now() > until {
                 return Err(declined.error);
             }
             let wait = rand::rng().random_range(BUSY_WAIT_MS);
@@ -242,25 +243,26 @@ impl Joiner {
         let ask = |connection: Connection| async move {
             Ok(self.request(invitation, secret, &connection, true).await?.seed)
         };
-        self.ask_all(invitation, dialler, ask).await.map_err(|declined| declined.error)
+        self.try_seeds(invitation, dialler, ask).await.map_err(|declined| declined.error)
     }
 
     /// Runs `ask` against each seed in order until one succeeds.
-    async fn ask_all<T, F>(
+    async fn try_seeds<T, F>(
         &self,
         invitation: &Invitation,
         dialler: &impl Dialler,
         ask: impl Fn(Connection) -> F,
-    ) -> Result<T, Declined>
+    ) -> Result<T, FailedJoinRound>
     where
         F: Future<Output = Result<T, JoinError>>,
     {
         let start = Instant::now();
         let mut tried = Vec::new();
-        let mut declined: Option<Declined> = None;
+        let mut declined: Option<FailedJoinRound> = None;
         for seed in &invitation.terms().seeds {
-            let Some(connection) = reach(seed, dialler, &mut tried).await else { continue };
-            self.steps.take(Steps::REACHED, canonical(connection.remote_address()).to_string());
+            let Some(connection) = dial_seed(seed, dialler, &mut tried).await else { continue };
+            self.steps
+                .record(JoinProgress::REACHED, canonical(connection.remote_address()).to_string());
             let outcome = ask(connection.clone()).await;
             connection.close(0u32.into(), b"done");
             let error = match outcome {
@@ -269,17 +271,17 @@ impl Joiner {
             };
             // Try the next seed if the failure is specific to this seed or transient. A seed that
             // belongs to another cluster has left this one or was removed.
-            if !error.is_of_one_seed() {
-                return Err(Declined { may_pass: false, error });
+            if !error.is_seed_specific() {
+                return Err(FailedJoinRound { is_transient: false, error });
             }
-            let next = Declined { may_pass: error.is_busy(), error };
+            let next = FailedJoinRound { is_transient: error.is_busy(), error };
             declined = Some(match declined {
-                Some(before) => before.and(next),
+                Some(before) => before.merge(next),
                 None => next,
             });
         }
-        Err(declined.unwrap_or_else(|| Declined {
-            may_pass: false,
+        Err(declined.unwrap_or_else(|| FailedJoinRound {
+            is_transient: false,
             error: JoinError::Unreachable { tried, after: start.elapsed() },
         }))
     }
@@ -292,7 +294,7 @@ impl Joiner {
         secret: &Secret,
         connection: &Connection,
         only_looks: bool,
-    ) -> Result<Welcomed, JoinError> {
+    ) -> Result<SeedSession, JoinError> {
         let refused = |refusal| JoinError::Refused { member: "this node".into(), refusal };
         let binding = binding(connection).map_err(refused)?;
         let (terms, me) = (invitation.terms(), self.key.node_id());
@@ -314,48 +316,49 @@ impl Joiner {
         write(&mut send, &JoinerFrame::Request(request)).await?;
         let name_of_seed = seed_name(connection);
         match read(&mut recv).await? {
-            MemberFrame::Welcome { member } => Ok(Welcomed { seed: member, send, recv }),
-            other => Err(unexpected(other, &name_of_seed)),
+            MemberFrame::Welcome { member } => Ok(SeedSession { seed: member, send, recv }),
+            other => Err(unexpected_frame_error(other, &name_of_seed)),
         }
     }
 
-    async fn ask(
+    async fn join_via(
         &self,
         invitation: &Invitation,
         secret: &Secret,
         connection: &Connection,
     ) -> Result<Admission, JoinError> {
         let (terms, me) = (invitation.terms(), self.key.node_id());
-        let Welcomed { seed, mut send, mut recv } =
+        let SeedSession { seed, mut send, mut recv } =
             self.request(invitation, secret, connection, false).await?;
-        self.steps.take(Steps::WELCOME, &seed);
-        let (mut changes, mut floor) = (Vec::new(), Vec::new());
-        let Seen { vector, tallies } = loop {
+        self.steps.record(JoinProgress::WELCOME, &seed);
+        let (mut changes, mut gc_watermark) = (Vec::new(), Vec::new());
+        let ProvenVector { vector, tallies } = loop {
             match read(&mut recv).await? {
-                MemberFrame::Changes(some) => changes.extend(checked(some)?),
-                MemberFrame::Floor(part) => floor.extend_from_slice(&part),
+                MemberFrame::Changes(some) => changes.extend(verify_received_changes(some)?),
+                MemberFrame::Floor(part) => gc_watermark.extend_from_slice(&part),
                 MemberFrame::Done(seen) => break seen,
-                other => return Err(unexpected(other, &seed)),
+                other => return Err(unexpected_frame_error(other, &seed)),
             }
         };
-        let floor = Floor::decode(&floor).map_err(|e| JoinError::BrokeOff(e.to_string()))?;
-        let holdings = Holdings { changes, vector, tallies, floor };
-        if !holdings.is_whole() {
+        let gc_watermark =
+            GcWatermark::decode(&gc_watermark).map_err(|e| JoinError::BrokeOff(e.to_string()))?;
+        let holdings = ReplicaSnapshot { changes, vector, tallies, floor: gc_watermark };
+        if !holdings.is_complete() {
             return Err(JoinError::BrokeOff("the seed left out values that show".to_owned()));
         }
         let nothing = Replica::new(terms.datacenter, self.key.clone(), self.limits.clone());
-        let Return { mut replica, commit, .. } = nothing.returned(holdings, self.clock.now());
+        let Resync { mut replica, commit, .. } = nothing.resync_from(holdings, self.clock.now());
         let mut outputs = Outputs { commit, ..Outputs::default() };
-        self.steps.take(Steps::SETTINGS, outputs.commit.ops.len().to_string());
+        self.steps.record(JoinProgress::SETTINGS, outputs.commit.ops.len().to_string());
         // An admission makes this node a member even if it then fails, so test the disk first.
-        let tried = self.store.try_out(replica.bytes() + ROOM_FOR_THE_ADMISSION).await;
+        let tried = self.store.probe_write(replica.bytes() + ADMISSION_RESERVE_BYTES).await;
         tried.map_err(|error| JoinError::Disk { seed: seed.clone(), error })?;
         write(&mut send, &JoinerFrame::Ready).await?;
         match read(&mut recv).await? {
             MemberFrame::Admitted(changes) => self.merge(&mut replica, &mut outputs, changes)?,
-            other => return Err(unexpected(other, &seed)),
+            other => return Err(unexpected_frame_error(other, &seed)),
         }
-        self.steps.take(Steps::ADMITTED, &seed);
+        self.steps.record(JoinProgress::ADMITTED, &seed);
         if !Roster::of(&replica).is_current(&me) {
             return Err(JoinError::BrokeOff(format!("{seed} sent no admission of this node")));
         }
@@ -368,7 +371,7 @@ impl Joiner {
         outputs: &mut Outputs,
         changes: Vec<ByteBuf>,
     ) -> Result<(), JoinError> {
-        let changes = checked(changes)?;
+        let changes = verify_received_changes(changes)?;
         for change in &changes {
             outputs.extend(replica.merge(change.clone(), false, self.clock.now()));
         }
@@ -379,22 +382,26 @@ impl Joiner {
     }
 }
 
-fn checked(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, JoinError> {
-    verified(changes).map_err(|e| JoinError::BrokeOff(e.to_string()))
+fn verify_received_changes(changes: Vec<ByteBuf>) -> Result<Vec<SignedChange>, JoinError> {
+    verify_changes(changes).map_err(|e| JoinError::BrokeOff(e.to_string()))
 }
 
 /// Dials all addresses of a seed concurrently.
-async fn reach(seed: &Seed, dialler: &impl Dialler, tried: &mut Vec<String>) -> Option<Connection> {
+async fn dial_seed(
+    seed: &Seed,
+    dialler: &impl Dialler,
+    tried: &mut Vec<String>,
+) -> Option<Connection> {
     let dial = |address: Address| async move {
         // A name gets more time, so that the dialler times out first and reports the resolved
         // addresses.
-        let patience = if address.ip().is_some() { DIAL_TIMEOUT } else { 2 * DIAL_TIMEOUT };
+        let time_limit = if address.ip().is_some() { DIAL_TIMEOUT } else { 2 * DIAL_TIMEOUT };
         let mut full = 0..FULL_TRIES;
         let dialling = async {
             loop {
                 match dialler.dial(seed.node, address.clone()).await {
                     // The seed's pre-authentication slots are full, but they turn over quickly.
-                    Err(NotDialled::Full) if full.next().is_some() => {
+                    Err(SeedDialError::Full) if full.next().is_some() => {
                         let wait = rand::rng().random_range(BUSY_WAIT_MS);
                         tokio::time::sleep(Duration::from_millis(wait)).await;
                     }
@@ -402,10 +409,10 @@ async fn reach(seed: &Seed, dialler: &impl Dialler, tried: &mut Vec<String>) -> 
                 }
             }
         };
-        let dialled = timeout(patience, dialling).await;
-        let silent = || format!("no answer within {}", HowLong(DIAL_TIMEOUT));
-        let why = || address.ip().and_then(too_narrow).unwrap_or_else(silent);
-        let dialled = dialled.unwrap_or_else(|_| Err(NotDialled::Failed(why())));
+        let dialled = timeout(time_limit, dialling).await;
+        let silent = || format!("no answer within {}", HumanDuration(DIAL_TIMEOUT));
+        let why = || address.ip().and_then(mtu_hint).unwrap_or_else(silent);
+        let dialled = dialled.unwrap_or_else(|_| Err(SeedDialError::Failed(why())));
         (address.canonical(), dialled)
     };
     let mut dialling: futures_util::stream::FuturesUnordered<_> =
@@ -423,7 +430,7 @@ fn seed_name(connection: &Connection) -> String {
     format!("the node at {}", canonical(connection.remote_address()))
 }
 
-fn unexpected(frame: MemberFrame, member: &str) -> JoinError {
+fn unexpected_frame_error(frame: MemberFrame, member: &str) -> JoinError {
     match frame {
         MemberFrame::Refused(refusal) => JoinError::Refused { member: member.to_owned(), refusal },
         _ => JoinError::BrokeOff(format!("{member} said something out of turn")),
@@ -455,8 +462,8 @@ mod tests {
 
     use super::*;
 
-    fn declined(error: JoinError) -> Declined {
-        Declined { may_pass: error.is_busy(), error }
+    fn declined(error: JoinError) -> FailedJoinRound {
+        FailedJoinRound { is_transient: error.is_busy(), error }
     }
 
     fn refused(refusal: Refusal) -> JoinError {
@@ -465,43 +472,47 @@ mod tests {
 
     /// The position of a seed in the list must not decide which error is shown or whether to retry.
     #[test]
-    fn of_what_several_seeds_said_the_most_telling_is_shown_and_the_busy_are_asked_again() {
+    fn best_error_is_shown_and_busy_seeds_are_retried() {
         let clock_off = || refused(Refusal::ClockOff { ahead_ms: 1, member: "pve-1".into() });
         let elsewhere =
             || refused(Refusal::WrongDataCenter { wanted: "a".into(), found: None, ended: None });
         let broke_off = || JoinError::BrokeOff("the seed hung up".into());
         for [less, more] in [[broke_off(), clock_off()], [elsewhere(), broke_off()]] {
             let (less, more) = (declined(less), declined(more));
-            let told = more.error.to_string();
-            let both = less.and(more);
-            assert_eq!((both.error.to_string(), both.may_pass), (told, true));
+            let expected = more.error.to_string();
+            let both = less.merge(more);
+            assert_eq!((both.error.to_string(), both.is_transient), (expected, true));
         }
-        let both = declined(clock_off()).and(declined(broke_off()));
-        assert!(both.error.to_string().contains("clock") && both.may_pass, "{}", both.error);
-        assert!(!declined(clock_off()).and(declined(elsewhere())).may_pass);
+        let both = declined(clock_off()).merge(declined(broke_off()));
+        assert!(both.error.to_string().contains("clock") && both.is_transient, "{}", both.error);
+        assert!(!declined(clock_off()).merge(declined(elsewhere())).is_transient);
     }
 
     /// A dialler that reports a full seed a few times, then no response.
     struct FullFor(AtomicUsize);
 
     impl Dialler for FullFor {
-        async fn dial(&self, _: NodeId, _: Address) -> Result<Connection, NotDialled> {
+        async fn dial(&self, _: NodeId, _: Address) -> Result<Connection, SeedDialError> {
             let left = self.0.load(Ordering::Relaxed);
             self.0.store(left.wrapping_sub(1), Ordering::Relaxed);
-            Err(if left > 0 { NotDialled::Full } else { NotDialled::Failed("silent".into()) })
+            Err(if left > 0 { SeedDialError::Full } else { SeedDialError::Failed("silent".into()) })
         }
     }
 
     /// A seed whose slots are briefly taken by unauthenticated peers must not be reported as
     /// unreachable.
     #[tokio::test(start_paused = true)]
-    async fn a_seed_without_room_is_dialled_again_a_few_times() {
+    async fn full_seed_is_redialled_a_few_times() {
         let seed =
             Seed { node: NodeId([1; 32]), addresses: vec!["10.0.0.1:4747".parse().unwrap()] };
-        for (full, told) in [(3, "silent"), (FULL_TRIES, "silent"), (FULL_TRIES + 1, "cannot accept more connections")] {
+        for (full, expected) in [
+            (3, "silent"),
+            (FULL_TRIES, "silent"),
+            (FULL_TRIES + 1, "cannot accept more connections"),
+        ] {
             let (dialler, mut tried) = (FullFor(full.into()), Vec::new());
-            assert!(reach(&seed, &dialler, &mut tried).await.is_none());
-            assert!(tried[0].contains(told), "{full}: {tried:?}");
+            assert!(dial_seed(&seed, &dialler, &mut tried).await.is_none());
+            assert!(tried[0].contains(expected), "{full}: {tried:?}");
         }
     }
 }

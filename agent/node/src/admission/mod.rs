@@ -1,23 +1,23 @@
 //! The join protocol. The seed admits the host (`admit`), and the host receives the cluster's data
-//! ([`join`]). [`past`] records how a previous membership ended.
+//! ([`join`]). [`last_membership`] records how a previous membership ended.
 
 mod admit;
-mod dialling_back;
+mod batch;
+mod dial_back;
 mod exchange;
+mod invite_usage;
 pub mod join;
-mod judging;
-pub mod past;
+pub mod last_membership;
 mod pending;
-mod replacing;
+mod replace;
 mod standalone;
 pub mod steps;
-mod surroundings;
-mod together;
-mod uses;
+mod transport;
+mod validate;
 
 pub use admit::{Admitter, Refusals};
 pub use exchange::{AdmissionError, binding};
-pub use pending::Pending;
+pub use invite_usage::serve_uses_query;
+pub use pending::PendingAdmissions;
 pub use standalone::refuse_as_standalone;
-pub use surroundings::{Presence, Surroundings};
-pub use uses::answer;
+pub use transport::{AdmissionTransport, Presence};

@@ -10,24 +10,24 @@ use peerage_cluster::admission::exchange::LISTED_MAX;
 use peerage_types::id::{InviteId, NodeId};
 use tokio::time::Instant;
 
-use super::together::Together;
+use super::batch::AdmissionBatch;
 
 /// How long a pending admission counts as a use of its invitation.
 const PENDING_FOR: Duration = Duration::from_secs(30);
 
 /// The admissions in progress, by invitation.
 #[derive(Debug, Default)]
-pub struct Pending {
+pub struct PendingAdmissions {
     invites: Mutex<BTreeMap<InviteId, BTreeMap<NodeId, Instant>>>,
     /// The joiners being served here, with their address and number of connections.
     served: Mutex<BTreeMap<NodeId, (SocketAddr, usize)>>,
-    pub(super) together: Together,
+    pub(super) batch: AdmissionBatch,
 }
 
-impl Pending {
+impl PendingAdmissions {
     /// Records a pending admission. Returns the other nodes that are pending with the same
     /// invitation.
-    pub(super) fn note(&self, invite: InviteId, joiner: NodeId) -> Vec<NodeId> {
+    pub(super) fn record(&self, invite: InviteId, joiner: NodeId) -> Vec<NodeId> {
         let now = Instant::now();
         let mut invites = self.invites.lock().unwrap_or_else(PoisonError::into_inner);
         for joiners in invites.values_mut() {
@@ -41,15 +41,15 @@ impl Pending {
 
     /// Registers a joiner as being served. Returns `None` if a host with the same key, possibly a
     /// clone, is being served from another address.
-    pub(super) fn serve(&self, joiner: NodeId, remote: SocketAddr) -> Option<Served<'_>> {
-        let mut served = self.served();
+    pub(super) fn try_serve(&self, joiner: NodeId, remote: SocketAddr) -> Option<ServingGuard<'_>> {
+        let mut served = self.lock_served();
         let (first, times) = served.entry(joiner).or_insert((remote, 0));
         let is_the_same = *first == remote;
         *times += usize::from(is_the_same);
-        is_the_same.then(|| Served { pending: self, joiner })
+        is_the_same.then(|| ServingGuard { pending: self, joiner })
     }
 
-    fn served(&self) -> MutexGuard<'_, BTreeMap<NodeId, (SocketAddr, usize)>> {
+    fn lock_served(&self) -> MutexGuard<'_, BTreeMap<NodeId, (SocketAddr, usize)>> {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -63,14 +63,14 @@ impl Pending {
 }
 
 /// Marks a joiner as being served until dropped.
-pub(super) struct Served<'a> {
-    pending: &'a Pending,
+pub(super) struct ServingGuard<'a> {
+    pending: &'a PendingAdmissions,
     joiner: NodeId,
 }
 
-impl Drop for Served<'_> {
+impl Drop for ServingGuard<'_> {
     fn drop(&mut self) {
-        let mut served = self.pending.served();
+        let mut served = self.pending.lock_served();
         if let Some((_, times)) = served.get_mut(&self.joiner) {
             *times -= 1;
             if *times == 0 {
@@ -81,13 +81,13 @@ impl Drop for Served<'_> {
 }
 
 /// Removes a pending admission when dropped, whatever the outcome.
-pub(super) struct Forgotten<'a> {
-    pub(super) pending: &'a Pending,
+pub(super) struct PendingAdmissionGuard<'a> {
+    pub(super) pending: &'a PendingAdmissions,
     pub(super) invite: InviteId,
     pub(super) joiner: NodeId,
 }
 
-impl Drop for Forgotten<'_> {
+impl Drop for PendingAdmissionGuard<'_> {
     fn drop(&mut self) {
         self.pending.forget(self.invite, self.joiner);
     }
@@ -99,16 +99,16 @@ mod tests {
 
     /// Otherwise two hosts with one key would both be admitted as the same member.
     #[test]
-    fn of_two_hosts_with_one_key_one_is_served_at_a_time_and_the_same_may_ask_again() {
-        let (pending, joiner) = (Pending::default(), NodeId([1; 32]));
+    fn only_one_host_per_key_is_served_at_a_time() {
+        let (pending, joiner) = (PendingAdmissions::default(), NodeId([1; 32]));
         let at = |n: u8| SocketAddr::from(([192, 0, 2, n], 4747));
-        let first = pending.serve(joiner, at(1)).expect("nobody else is there");
-        assert!(pending.serve(joiner, at(2)).is_none());
-        let again = pending.serve(joiner, at(1)).expect("it hung up and comes again");
-        assert!(pending.serve(NodeId([2; 32]), at(2)).is_some(), "another key");
+        let first = pending.try_serve(joiner, at(1)).expect("nobody else is there");
+        assert!(pending.try_serve(joiner, at(2)).is_none());
+        let again = pending.try_serve(joiner, at(1)).expect("it hung up and comes again");
+        assert!(pending.try_serve(NodeId([2; 32]), at(2)).is_some(), "another key");
         drop(first);
-        assert!(pending.serve(joiner, at(2)).is_none());
+        assert!(pending.try_serve(joiner, at(2)).is_none());
         drop(again);
-        assert!(pending.serve(joiner, at(2)).is_some());
+        assert!(pending.try_serve(joiner, at(2)).is_some());
     }
 }

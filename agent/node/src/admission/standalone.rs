@@ -6,8 +6,8 @@ use peerage_cluster::admission::refusal::Refusal;
 use peerage_cluster::invitation::Invitation;
 use quinn::Connection;
 
-use super::exchange::{AdmissionError, first_request, in_time, refuse};
-use super::past::Past;
+use super::exchange::{AdmissionError, read_request, refuse, with_preauth_timeout};
+use super::last_membership::LastMembership;
 
 /// Rejects a joiner because this node is not in a cluster. If it used to be in the requested
 /// cluster, the refusal explains how that ended.
@@ -16,10 +16,10 @@ use super::past::Past;
 /// [`AdmissionError`].
 pub async fn refuse_as_standalone(
     connection: &Connection,
-    past: Option<Arc<Past>>,
+    past: Option<Arc<LastMembership>>,
 ) -> Result<(), AdmissionError> {
-    let (mut send, mut recv) = in_time(connection.accept_bi()).await??;
-    let invitation = match first_request(connection, &mut recv).await? {
+    let (mut send, mut recv) = with_preauth_timeout(connection.accept_bi()).await??;
+    let invitation = match read_request(connection, &mut recv).await? {
         Ok((request, _)) => {
             let signature = request.terms_signature.try_into().unwrap_or([0; 64]);
             Invitation::verify(&request.terms, &signature).ok()

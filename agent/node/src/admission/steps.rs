@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 /// A cloneable handle to the progress of a join.
 #[derive(Debug, Clone, Default)]
-pub struct Steps(Arc<Mutex<Option<Way>>>);
+pub struct JoinProgress(Arc<Mutex<Option<JoinProgressState>>>);
 
 #[derive(Debug)]
-struct Way {
+struct JoinProgressState {
     begun: Instant,
     steps: Vec<Step>,
 }
@@ -26,7 +26,7 @@ pub struct Step {
     pub after: Duration,
 }
 
-impl Steps {
+impl JoinProgress {
     /// The first step: a seed has responded. It resets the progress made with earlier seeds.
     pub const REACHED: &'static str = "reached";
     /// The seed has accepted the request and dialled this node back.
@@ -37,14 +37,14 @@ impl Steps {
     pub const ADMITTED: &'static str = "admitted";
 
     /// Starts tracking a join, until the returned guard is dropped.
-    pub fn begin(&self) -> OnTheWay {
-        *self.way() = Some(Way { begun: Instant::now(), steps: Vec::new() });
-        OnTheWay(self.clone())
+    pub fn begin(&self) -> JoinProgressGuard {
+        *self.lock() = Some(JoinProgressState { begun: Instant::now(), steps: Vec::new() });
+        JoinProgressGuard(self.clone())
     }
 
     /// Records a completed step.
-    pub fn take(&self, word: &'static str, detail: impl Into<String>) {
-        if let Some(way) = &mut *self.way() {
+    pub fn record(&self, word: &'static str, detail: impl Into<String>) {
+        if let Some(way) = &mut *self.lock() {
             if word == Self::REACHED {
                 way.steps.clear();
             }
@@ -54,21 +54,21 @@ impl Steps {
     }
 
     /// Returns the steps so far, or `None` if no join is running.
-    pub fn taken(&self) -> Option<Vec<Step>> {
-        self.way().as_ref().map(|way| way.steps.clone())
+    pub fn completed(&self) -> Option<Vec<Step>> {
+        self.lock().as_ref().map(|way| way.steps.clone())
     }
 
-    fn way(&self) -> MutexGuard<'_, Option<Way>> {
+    fn lock(&self) -> MutexGuard<'_, Option<JoinProgressState>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Clears the join progress when dropped.
 #[derive(Debug)]
-pub struct OnTheWay(Steps);
+pub struct JoinProgressGuard(JoinProgress);
 
-impl Drop for OnTheWay {
+impl Drop for JoinProgressGuard {
     fn drop(&mut self) {
-        *self.0.way() = None;
+        *self.0.lock() = None;
     }
 }

@@ -21,7 +21,7 @@ impl Backup {
             invitations: invitations.map(|invite| invite.id.to_string()).collect(),
             users: sorted(access.accounts().map(|account| &*account.name.shown)),
             groups: sorted(access.groups().map(|group| &*group.name.shown)),
-            roles: sorted(access.own_roles().map(|role| &*role.name.shown)),
+            roles: sorted(access.custom_roles().map(|role| &*role.name.shown)),
             grants: count(access.grants().count()),
             tokens: sorted(access.tokens().map(|token| &*token.name.shown)),
             documents: count(replica.count()),

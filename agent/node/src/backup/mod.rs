@@ -3,8 +3,8 @@
 //! The signature of every change is verified, as for changes from another node, so tampering is
 //! detected.
 
-mod anew;
 mod contents;
+mod restore;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use std::time::Duration;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Replica, SignedChange};
 use peerage_model::access::Access;
-use peerage_store::{self as store, Trace};
+use peerage_store::{self as store, RecoveredCluster};
 use peerage_types::identity::Keypair;
 use peerage_types::time::Now;
 
-pub use peerage_store::Unreadable;
+pub use peerage_store::BackupReadError;
 
-pub use anew::Anew;
+pub use restore::ClusterRestorePlan;
 
 /// A parsed and verified backup.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct Backup {
 pub enum BackupError {
     /// It cannot be read.
     #[error(transparent)]
-    Unreadable(#[from] Unreadable),
+    Unreadable(#[from] BackupReadError),
     /// A part of it is damaged or missing.
     #[error("the backup {} is damaged: {damage}", path.display())]
     Damaged {
@@ -61,7 +61,7 @@ impl Backup {
     /// [`BackupError`].
     pub fn read(path: &Path) -> Result<Self, BackupError> {
         let backup = Self::of(store::Backup::read(path)?, path)?;
-        if path.is_dir() { Ok(backup) } else { backup.whole(path) }
+        if path.is_dir() { Ok(backup) } else { backup.require_undamaged(path) }
     }
 
     /// Verifies and loads an opened backup. `path` is used in errors.
@@ -78,9 +78,10 @@ impl Backup {
         // Any key can read a replica, and nothing is written with this one.
         let reader = Keypair::from_seed([0; 32]);
         let now = Now { mono: Duration::ZERO, wall_ms: 0 };
-        let traces = Trace::all(&file.image, &reader, now).into_iter();
+        let traces = RecoveredCluster::all(&file.image, &reader, now).into_iter();
         let trace = traces.max_by_key(|trace| trace.replica.bytes());
-        let Trace { replica, roster } = trace.ok_or_else(|| BackupError::Empty(path.to_owned()))?;
+        let RecoveredCluster { replica, roster } =
+            trace.ok_or_else(|| BackupError::Empty(path.to_owned()))?;
         let access = Access::of(&replica);
         Ok(Self { file, replica, roster: Arc::new(roster), access })
     }
@@ -89,7 +90,7 @@ impl Backup {
     ///
     /// # Errors
     /// [`BackupError::Damaged`].
-    pub fn whole(self, path: &Path) -> Result<Self, BackupError> {
+    pub fn require_undamaged(self, path: &Path) -> Result<Self, BackupError> {
         match self.file.damage {
             None => Ok(self),
             Some(damage) => Err(BackupError::Damaged { path: path.to_owned(), damage }),

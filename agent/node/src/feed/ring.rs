@@ -26,7 +26,7 @@ const FOLLOWER_QUEUE_MAX: usize = 1;
 
 /// An item with its cursor and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Numbered<T> {
+pub struct FeedEntry<T> {
     /// The cursor, `boot-number`.
     pub id: String,
     /// The timestamp in Unix milliseconds.
@@ -37,36 +37,36 @@ pub struct Numbered<T> {
 
 /// A message to a subscriber.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next<T> {
+pub enum FeedMessage<T> {
     /// The next item.
-    Thing(Numbered<T>),
+    Thing(FeedEntry<T>),
     /// Items were lost from the ring; the subscriber continues after a later cursor.
     Gap(Gap),
 }
 
 /// A subscription returned by [`Feed::follow`].
 #[derive(Debug)]
-pub struct Following<T> {
+pub struct FeedSubscription<T> {
     /// The cursor after which the subscription starts.
     pub from: String,
     /// The receiver of the items.
-    pub next: mpsc::Receiver<Next<T>>,
+    pub next: mpsc::Receiver<FeedMessage<T>>,
 }
 
 /// A string that is not a valid feed cursor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a position in a stream: use the id of an event, such as 7-120")]
-pub struct NoPlace(pub String);
+pub struct InvalidCursorError(pub String);
 
 /// An item in the ring, possibly built lazily.
-pub enum Held<T> {
+pub enum FeedItem<T> {
     /// An item that is already built.
     Made(T),
     /// An item that is built on first read.
     Lazy(LazyLock<T, Box<dyn FnOnce() -> T + Send>>),
 }
 
-impl<T> Held<T> {
+impl<T> FeedItem<T> {
     /// Creates an item that is built on first read. Neither `make` nor the item may exceed
     /// [`LAZY_BYTES_MAX`].
     pub fn lazy(make: impl FnOnce() -> T + Send + 'static) -> Self {
@@ -74,7 +74,7 @@ impl<T> Held<T> {
     }
 }
 
-impl<T> Deref for Held<T> {
+impl<T> Deref for FeedItem<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -87,14 +87,14 @@ impl<T> Deref for Held<T> {
 
 struct Ring<T> {
     next: u64,
-    things: VecDeque<(u64, u64, Arc<Held<T>>)>,
+    items: VecDeque<(u64, u64, Arc<FeedItem<T>>)>,
     bytes: usize,
 }
 
 impl<T> Ring<T> {
     /// Returns the number of the oldest item, or the next number if the ring is empty.
     fn oldest(&self) -> u64 {
-        self.things.front().map_or(self.next, |(number, _, _)| *number)
+        self.items.front().map_or(self.next, |(number, _, _)| *number)
     }
 }
 
@@ -117,38 +117,38 @@ impl<T> Clone for Feed<T> {
 impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// Creates an empty feed for one boot of the agent. `weight` estimates an item's size in bytes.
     pub fn new(boot: u64, weight: fn(&T) -> usize) -> Self {
-        let ring = Ring { next: 1, things: VecDeque::new(), bytes: 0 };
+        let ring = Ring { next: 1, items: VecDeque::new(), bytes: 0 };
         Self { boot, weight, ring: Arc::new(Mutex::new(ring)), grown: watch::channel(0).0 }
     }
 
     /// Publishes an item.
-    pub fn tell(&self, thing: T, at_ms: u64) {
-        self.tell_all([thing], at_ms);
+    pub fn publish(&self, thing: T, at_ms: u64) {
+        self.publish_all([thing], at_ms);
     }
 
     /// Publishes a batch of items. The whole batch is kept until the next publish, even beyond the
     /// ring's limits, so that a large batch alone causes no gap.
-    pub fn tell_all(&self, things: impl IntoIterator<Item = T>, at_ms: u64) {
-        self.hold_all(things.into_iter().map(Held::Made), at_ms);
+    pub fn publish_all(&self, items: impl IntoIterator<Item = T>, at_ms: u64) {
+        self.publish_all_lazy(items.into_iter().map(FeedItem::Made), at_ms);
     }
 
-    /// Like [`tell_all`](Self::tell_all), but the items may be lazy.
-    pub fn hold_all(&self, things: impl IntoIterator<Item = Held<T>>, at_ms: u64) {
-        let weight = |held: &Held<T>| match held {
-            Held::Made(thing) => (self.weight)(thing),
-            Held::Lazy(_) => LAZY_BYTES_MAX,
+    /// Like [`publish_all`](Self::publish_all), but the items may be lazy.
+    pub fn publish_all_lazy(&self, items: impl IntoIterator<Item = FeedItem<T>>, at_ms: u64) {
+        let weight = |held: &FeedItem<T>| match held {
+            FeedItem::Made(thing) => (self.weight)(thing),
+            FeedItem::Lazy(_) => LAZY_BYTES_MAX,
         };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let first = ring.next;
-        for thing in things {
+        for thing in items {
             let number = ring.next;
             ring.next += 1;
             ring.bytes += weight(&thing);
-            ring.things.push_back((number, at_ms, Arc::new(thing)));
+            ring.items.push_back((number, at_ms, Arc::new(thing)));
         }
-        while ring.oldest() < first && (ring.things.len() > RING_MAX || ring.bytes > RING_BYTES_MAX)
+        while ring.oldest() < first && (ring.items.len() > RING_MAX || ring.bytes > RING_BYTES_MAX)
         {
-            let Some((_, _, oldest)) = ring.things.pop_front() else { break };
+            let Some((_, _, oldest)) = ring.items.pop_front() else { break };
             ring.bytes -= weight(&oldest);
         }
         let latest = ring.next - 1;
@@ -162,25 +162,28 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     }
 
     /// Returns a watch channel of the number of published items.
-    pub fn grown(&self) -> watch::Receiver<u64> {
+    pub fn watch_count(&self) -> watch::Receiver<u64> {
         self.grown.subscribe()
     }
 
     /// Returns a snapshot of the ring, newest first. Iterating does not hold the lock.
-    pub fn newest(&self) -> impl Iterator<Item = Numbered<Arc<Held<T>>>> + use<T> {
+    pub fn newest(&self) -> impl Iterator<Item = FeedEntry<Arc<FeedItem<T>>>> + use<T> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        let things: Vec<_> = ring.things.iter().rev().cloned().collect();
+        let items: Vec<_> = ring.items.iter().rev().cloned().collect();
         drop(ring);
         let boot = self.boot;
-        let numbered =
-            move |(number, at_ms, thing)| Numbered { id: format!("{boot}-{number}"), at_ms, thing };
-        things.into_iter().map(numbered)
+        let numbered = move |(number, at_ms, thing)| FeedEntry {
+            id: format!("{boot}-{number}"),
+            at_ms,
+            thing,
+        };
+        items.into_iter().map(numbered)
     }
 
     /// Returns the cursor of the latest item.
     pub fn latest(&self) -> String {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        self.place(ring.next - 1)
+        self.cursor(ring.next - 1)
     }
 
     /// Subscribes to the items after the cursor `from`, or to all items in the ring if it is
@@ -188,20 +191,26 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     /// gap with the number of missed items and continues.
     ///
     /// # Errors
-    /// [`NoPlace`] if `from` is not a valid cursor.
-    pub fn follow(&self, from: Option<&str>, go_on: bool) -> Result<Following<T>, NoPlace> {
+    /// [`InvalidCursorError`] if `from` is not a valid cursor.
+    pub fn follow(
+        &self,
+        from: Option<&str>,
+        go_on: bool,
+    ) -> Result<FeedSubscription<T>, InvalidCursorError> {
         let (mut at, mut gap) = match from {
             None => (self.oldest() - 1, None),
-            Some(id) => self.behind(id)?,
+            Some(id) => self.resume_point(id)?,
         };
-        let from = gap.as_ref().map_or_else(|| self.place(at), |gap: &Gap| gap.from.clone());
+        let from = gap.as_ref().map_or_else(|| self.cursor(at), |gap: &Gap| gap.from.clone());
         let (sender, next) = mpsc::channel(FOLLOWER_QUEUE_MAX);
         let feed = self.clone();
         tokio::spawn(async move {
             let mut grown = feed.grown.subscribe();
             loop {
                 grown.borrow_and_update();
-                while let Some(next) = gap.take().map(Next::Gap).or_else(|| feed.after(&mut at)) {
+                while let Some(next) =
+                    gap.take().map(FeedMessage::Gap).or_else(|| feed.next_after(&mut at))
+                {
                     if sender.send(next).await.is_err() {
                         return;
                     }
@@ -215,7 +224,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
                 }
             }
         });
-        Ok(Following { from, next })
+        Ok(FeedSubscription { from, next })
     }
 
     /// Returns the number of subscribers.
@@ -224,20 +233,20 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         self.grown.receiver_count()
     }
 
-    fn place(&self, number: u64) -> String {
+    fn cursor(&self, number: u64) -> String {
         format!("{}-{number}", self.boot)
     }
 
     /// Parses a cursor and returns the number after which to resume, plus a gap if the next item is
     /// no longer in the ring.
-    fn behind(&self, id: &str) -> Result<(u64, Option<Gap>), NoPlace> {
-        let no_place = || NoPlace(id.chars().take(64).collect());
+    fn resume_point(&self, id: &str) -> Result<(u64, Option<Gap>), InvalidCursorError> {
+        let no_place = || InvalidCursorError(id.chars().take(64).collect());
         let (boot, number) = id.split_once('-').ok_or_else(no_place)?;
         let boot: u64 = boot.parse().map_err(|_| no_place())?;
         let number: u64 = number.parse().map_err(|_| no_place())?;
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let before = ring.oldest() - 1;
-        let (from, to) = (id.to_owned(), self.place(before));
+        let (from, to) = (id.to_owned(), self.cursor(before));
         Ok(match number {
             _ if boot != self.boot || number >= ring.next => {
                 (before, Some(Gap::of_another_run(from, to)))
@@ -256,29 +265,29 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     pub fn catch_up(&self, at: &mut u64, mut look: impl FnMut(&T)) -> bool {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(at, ring.next - 1);
-        let first = ring.things.partition_point(|(number, _, _)| *number <= before);
-        ring.things.range(first..).for_each(|(_, _, thing)| look(thing));
+        let first = ring.items.partition_point(|(number, _, _)| *number <= before);
+        ring.items.range(first..).for_each(|(_, _, thing)| look(thing));
         ring.oldest() <= before + 1
     }
 
     /// Returns the item or gap after the [count](Self::count) `at`, and advances `at`. Returns
     /// `None` if there is nothing new.
-    fn after(&self, at: &mut u64) -> Option<Next<T>> {
+    fn next_after(&self, at: &mut u64) -> Option<FeedMessage<T>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if *at + 1 >= ring.next {
             return None;
         }
         let before = ring.oldest() - 1;
         if *at < before {
-            let (from, to) = (self.place(*at), self.place(before));
+            let (from, to) = (self.cursor(*at), self.cursor(before));
             let missed = before - *at;
             *at = before;
-            return Some(Next::Gap(Gap::of_slow_reader(missed, from, to)));
+            return Some(FeedMessage::Gap(Gap::of_slow_reader(missed, from, to)));
         }
-        let (number, at_ms, thing) = ring.things.get(usize::try_from(*at - before).ok()?)?;
+        let (number, at_ms, thing) = ring.items.get(usize::try_from(*at - before).ok()?)?;
         *at = *number;
-        let id = self.place(*number);
-        Some(Next::Thing(Numbered { id, at_ms: *at_ms, thing: T::clone(thing) }))
+        let id = self.cursor(*number);
+        Some(FeedMessage::Thing(FeedEntry { id, at_ms: *at_ms, thing: T::clone(thing) }))
     }
 }
 
@@ -286,48 +295,48 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
 mod tests {
     use super::*;
 
-    async fn told(mut following: Following<u64>) -> Vec<Next<u64>> {
-        let mut told = Vec::new();
+    async fn collect_messages(mut following: FeedSubscription<u64>) -> Vec<FeedMessage<u64>> {
+        let mut messages = Vec::new();
         while let Some(next) = following.next.recv().await {
-            told.push(next);
+            messages.push(next);
         }
-        told
+        messages
     }
 
-    async fn numbers(following: Following<u64>) -> Vec<u64> {
+    async fn numbers(following: FeedSubscription<u64>) -> Vec<u64> {
         let number = |next| match next {
-            Next::Thing(numbered) => numbered.thing,
-            Next::Gap(gap) => panic!("{gap:?}"),
+            FeedMessage::Thing(numbered) => numbered.thing,
+            FeedMessage::Gap(gap) => panic!("{gap:?}"),
         };
-        told(following).await.into_iter().map(number).collect()
+        collect_messages(following).await.into_iter().map(number).collect()
     }
 
     #[tokio::test]
-    async fn a_follower_gets_each_thing_once_and_goes_on_where_it_stopped() {
+    async fn subscriber_gets_each_item_once_and_can_resume() {
         let feed = Feed::new(7, |_| 8);
-        (1..=3).for_each(|n| feed.tell(n, 0));
+        (1..=3).for_each(|n| feed.publish(n, 0));
         assert_eq!(numbers(feed.follow(None, false).unwrap()).await, [1, 2, 3]);
         let place = feed.latest();
-        feed.tell(4, 0);
+        feed.publish(4, 0);
         assert_eq!(numbers(feed.follow(Some(&place), false).unwrap()).await, [4]);
         let mut live = feed.follow(Some(&feed.latest()), true).unwrap();
         assert_eq!(live.from, "7-4");
-        feed.tell(5, 9);
-        let five = Numbered { id: "7-5".to_owned(), at_ms: 9, thing: 5 };
-        assert_eq!(live.next.recv().await, Some(Next::Thing(five)));
+        feed.publish(5, 9);
+        let five = FeedEntry { id: "7-5".to_owned(), at_ms: 9, thing: 5 };
+        assert_eq!(live.next.recv().await, Some(FeedMessage::Thing(five)));
     }
 
     #[tokio::test]
-    async fn a_lazy_thing_is_made_once_and_only_for_a_reader() {
+    async fn lazy_item_is_built_once_and_only_when_read() {
         let (feed, made) = (Feed::new(7, |_| 8), Arc::new(Mutex::new(Vec::new())));
         let lazy = |n| {
             let made = made.clone();
-            Held::lazy(move || {
+            FeedItem::lazy(move || {
                 made.lock().unwrap().push(n);
                 n
             })
         };
-        feed.hold_all((1..=3).map(lazy), 0);
+        feed.publish_all_lazy((1..=3).map(lazy), 0);
         for _ in 0..2 {
             assert_eq!(numbers(feed.follow(Some("7-1"), false).unwrap()).await, [2, 3]);
         }
@@ -335,10 +344,10 @@ mod tests {
     }
 
     #[test]
-    fn catching_up_shows_each_thing_once_and_tells_of_a_gap() {
+    fn catch_up_visits_each_item_once_and_reports_gaps() {
         let (feed, mut at, mut seen) = (Feed::new(7, |_| RING_BYTES_MAX / 2), 0, Vec::new());
-        let whole = [&[][..], &[1], &[2, 3], &[4, 5, 6], &[]].map(|things| {
-            things.iter().for_each(|n| feed.tell(*n, 0));
+        let whole = [&[][..], &[1], &[2, 3], &[4, 5, 6], &[]].map(|items| {
+            items.iter().for_each(|n| feed.publish(*n, 0));
             feed.catch_up(&mut at, |n| seen.push(*n))
         });
         assert_eq!(whole, [true, true, true, false, true]);
@@ -346,61 +355,71 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_things_push_out_more_of_the_old() {
+    async fn large_items_evict_more_old_ones() {
         let feed = Feed::new(7, |_| RING_BYTES_MAX / 2);
-        (1..=5).for_each(|n| feed.tell(n, 0));
+        (1..=5).for_each(|n| feed.publish(n, 0));
         assert_eq!(numbers(feed.follow(None, false).unwrap()).await, [4, 5]);
     }
 
     #[tokio::test]
-    async fn a_follower_that_falls_behind_the_ring_is_told_by_how_much_and_goes_on() {
+    async fn slow_subscriber_gets_a_gap_and_continues() {
         let feed = Feed::new(7, |_| 8);
         let following = feed.follow(None, true).unwrap();
         let many = (RING_MAX + FOLLOWER_QUEUE_MAX + 1000) as u64;
-        (1..=FOLLOWER_QUEUE_MAX as u64).for_each(|n| feed.tell(n, 0));
+        (1..=FOLLOWER_QUEUE_MAX as u64).for_each(|n| feed.publish(n, 0));
         // The subscriber's queue fills up, and it reads nothing while the ring wraps around.
         while following.next.len() < FOLLOWER_QUEUE_MAX {
             tokio::task::yield_now().await;
         }
-        (FOLLOWER_QUEUE_MAX as u64 + 1..=many).for_each(|n| feed.tell(n, 0));
+        (FOLLOWER_QUEUE_MAX as u64 + 1..=many).for_each(|n| feed.publish(n, 0));
         let mut following = following;
-        let (mut told, mut missed) = (Vec::new(), 0);
-        while told.last() != Some(&many) {
+        let (mut messages, mut missed) = (Vec::new(), 0);
+        while messages.last() != Some(&many) {
             match following.next.recv().await.unwrap() {
-                Next::Thing(numbered) => told.push(numbered.thing),
-                Next::Gap(gap) => {
-                    assert_eq!(gap.from, format!("7-{}", told.last().unwrap()));
+                FeedMessage::Thing(numbered) => messages.push(numbered.thing),
+                FeedMessage::Gap(gap) => {
+                    assert_eq!(gap.from, format!("7-{}", messages.last().unwrap()));
                     missed += gap.missed.unwrap();
-                    assert_eq!(gap.to, format!("7-{}", told.last().unwrap() + missed));
+                    assert_eq!(gap.to, format!("7-{}", messages.last().unwrap() + missed));
                 }
             }
         }
-        assert_eq!((missed, told.len() as u64 + missed), (1000, many), "each is delivered or counted");
-        assert!(told.is_sorted());
+        assert_eq!(
+            (missed, messages.len() as u64 + missed),
+            (1000, many),
+            "each is delivered or counted"
+        );
+        assert!(messages.is_sorted());
     }
 
     #[tokio::test]
-    async fn what_is_no_longer_held_after_a_place_is_a_gap() {
+    async fn evicted_cursor_gives_a_gap() {
         let feed = Feed::new(7, |_| 8);
         let place = feed.latest();
-        (0..RING_MAX as u64 + 9).for_each(|n| feed.tell(n, 0));
-        let told = told(feed.follow(Some(&place), false).unwrap()).await;
+        (0..RING_MAX as u64 + 9).for_each(|n| feed.publish(n, 0));
+        let messages = collect_messages(feed.follow(Some(&place), false).unwrap()).await;
         let gap = Gap::of_slow_reader(9, "7-0".into(), "7-9".into());
-        assert_eq!((told.len(), &told[0]), (RING_MAX + 1, &Next::Gap(gap)));
+        assert_eq!((messages.len(), &messages[0]), (RING_MAX + 1, &FeedMessage::Gap(gap)));
         assert_eq!(numbers(feed.follow(None, false).unwrap()).await.len(), RING_MAX);
     }
 
     #[tokio::test]
-    async fn a_place_of_another_run_is_a_gap_of_unknown_length_and_no_text_does_harm() {
+    async fn foreign_cursor_gives_a_gap_and_garbage_an_error() {
         let feed = Feed::new(7, |_| 8);
-        feed.tell(1, 0);
+        feed.publish(1, 0);
         for id in ["6-9", "8-0", "7-99999"] {
-            let told = told(feed.follow(Some(id), false).unwrap()).await;
-            assert_eq!(told[0], Next::Gap(Gap::of_another_run(id.into(), "7-0".into())));
-            assert!(matches!(&told[1..], [Next::Thing(one)] if one.thing == 1), "{told:?}");
+            let messages = collect_messages(feed.follow(Some(id), false).unwrap()).await;
+            assert_eq!(messages[0], FeedMessage::Gap(Gap::of_another_run(id.into(), "7-0".into())));
+            assert!(
+                matches!(&messages[1..], [FeedMessage::Thing(one)] if one.thing == 1),
+                "{messages:?}"
+            );
         }
         for id in ["x", "", "7", "7-", "-1", "7--1"] {
-            assert_eq!(feed.follow(Some(id), false).unwrap_err(), NoPlace(id.to_owned()));
+            assert_eq!(
+                feed.follow(Some(id), false).unwrap_err(),
+                InvalidCursorError(id.to_owned())
+            );
         }
     }
 }

@@ -8,36 +8,36 @@ use peerage_types::address::Address;
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::greeting::Greeting;
+use super::hello::HelloState;
 use super::members::Members;
-use super::vitals::VitalsHandle;
+use super::node_meta::NodeMetaHandle;
 use crate::replica::ReplicaHandle;
 
 /// Interval for re-checking this node's roster record. An earlier write may have failed, or a clone
 /// may have written its own addresses before it was rejected.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Publishes this node's addresses at startup, since they may have changed while it was down, and
 /// after every change.
-pub(super) async fn follow_addresses(
+pub(super) async fn publish_addresses(
     mut addresses: watch::Receiver<Vec<Address>>,
     members: Members,
-    greeting: Greeting,
-    vitals: VitalsHandle,
+    hello_state: HelloState,
+    node_meta: NodeMetaHandle,
     replica: ReplicaHandle,
 ) {
     loop {
         let now = addresses.borrow_and_update().clone();
-        if is_cut_off(&members, &now) {
+        if has_no_network(&members, &now) {
             match addresses.changed().await {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         }
-        greeting.move_to(&now);
-        vitals.tell(|own| own.addresses = now.iter().map(Address::to_string).collect());
-        record(&members, &replica, &now).await;
-        if let Ok(Err(_)) = tokio::time::timeout(LOOK_EVERY, addresses.changed()).await {
+        hello_state.set_addresses(&now);
+        node_meta.update(|own| own.addresses = now.iter().map(Address::to_string).collect());
+        write_to_roster(&members, &replica, &now).await;
+        if let Ok(Err(_)) = tokio::time::timeout(RECHECK_INTERVAL, addresses.changed()).await {
             return;
         }
     }
@@ -45,21 +45,21 @@ pub(super) async fn follow_addresses(
 
 /// Whether the host has only loopback addresses while its roster record has others, as just after
 /// boot. The recorded addresses are then kept, since no other host can use a loopback address.
-fn is_cut_off(members: &Members, addresses: &[Address]) -> bool {
+fn has_no_network(members: &Members, addresses: &[Address]) -> bool {
     let alone = |addresses: &[Address]| addresses.iter().all(Address::is_loopback);
     let roster = members.roster();
     alone(addresses) && roster.member(&members.me).is_some_and(|me| !alone(&me.addresses))
 }
 
 /// Writes these addresses into this node's record in the roster, unless it holds them already.
-async fn record(members: &Members, replica: &ReplicaHandle, addresses: &[Address]) {
+async fn write_to_roster(members: &Members, replica: &ReplicaHandle, addresses: &[Address]) {
     let roster = members.roster();
     let known = roster.member(&members.me).filter(|me| me.is_current());
     if known.is_none_or(|me| me.addresses == addresses) {
         return;
     }
     let actor = Actor::agent();
-    let edit = Roster::addressing(addresses);
+    let edit = Roster::addresses_edit(addresses);
     let written = replica.write(member_path(&members.me), edit, actor, false).await;
     if let Err(error) = written {
         warn!(%error, "this node's new addresses could not be written yet");

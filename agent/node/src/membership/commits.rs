@@ -10,7 +10,7 @@ use peerage_model::approval;
 use tokio::sync::{Notify, watch};
 
 use super::outbound::MeshOutbox;
-use crate::feed::{Feed, Happening, Held, LAZY_BYTES_MAX};
+use crate::feed::{Feed, FeedEvent, FeedItem, LAZY_BYTES_MAX};
 use crate::replica::sync::Pusher;
 use crate::replica::{Outlet, Views};
 
@@ -19,29 +19,29 @@ use crate::replica::{Outlet, Views};
 const PUSH_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum number of changes per commit that get individual events. Larger commits are summarized.
-const HAPPENINGS_MAX: usize = 256;
+const EVENTS_PER_COMMIT_MAX: usize = 256;
 
 /// Receives the committed changes of a member's replica.
-pub(super) struct Commits {
+pub(super) struct CommitPublisher {
     pub(super) pusher: Pusher<MeshOutbox>,
     pub(super) changes: Feed<SignedChange>,
-    pub(super) happenings: Feed<Happening>,
+    pub(super) events: Feed<FeedEvent>,
     pub(super) views: watch::Receiver<Views>,
     /// Notified when a commit is too large to be pushed to the other members.
     pub(super) large: Arc<Notify>,
     pub(super) clock: Clock,
 }
 
-impl Outlet for Commits {
-    fn push(&mut self, changes: &[SignedChange], receipt: bool, floor: u64) {
+impl Outlet for CommitPublisher {
+    fn push(&mut self, changes: &[SignedChange], receipt: bool, gc_watermark: u64) {
         let settings = || changes.iter().filter(|change| !change.path.is_reserved());
         if settings().map(|change| change.size_bytes()).sum::<usize>() <= PUSH_BYTES_MAX {
-            return self.pusher.push(changes, receipt, floor);
+            return self.pusher.push(changes, receipt, gc_watermark);
         }
         // Leave the settings to sync sessions, which run at each peer's pace. Roster changes and
         // other reserved paths are still pushed immediately.
         let records = changes.iter().filter(|change| change.path.is_reserved());
-        self.pusher.push(&records.cloned().collect::<Vec<_>>(), receipt, floor);
+        self.pusher.push(&records.cloned().collect::<Vec<_>>(), receipt, gc_watermark);
         self.large.notify_one();
     }
 
@@ -49,45 +49,48 @@ impl Outlet for Commits {
         let at_ms = self.clock.now().wall_ms;
         let settings = || changes.iter().filter(|change| !change.path.is_reserved());
         let views = self.views.borrow();
-        let rights = changes.iter().filter(|change| Access::reads(&change.path));
-        let rights = rights.filter_map(|c| Happening::of_access(c, &views.access, &views.roster));
-        self.happenings.tell_all(rights.collect::<Vec<_>>(), at_ms);
+        let rights = changes.iter().filter(|change| Access::is_access_path(&change.path));
+        let rights = rights.filter_map(|c| FeedEvent::of_access(c, &views.access, &views.roster));
+        self.events.publish_all(rights.collect::<Vec<_>>(), at_ms);
         // An explicit approval changes no document, so its consumers need a signal of their own.
         for change in changes {
             let Some(path) = approval::approved_by(change) else { continue };
-            self.happenings.tell(Happening::of_approval(change, &path, &views.roster), at_ms);
-            self.changes.tell(change.clone(), at_ms);
+            self.events.publish(FeedEvent::of_approval(change, &path, &views.roster), at_ms);
+            self.changes.publish(change.clone(), at_ms);
         }
         match settings().count() {
             0 => return,
-            1..=HAPPENINGS_MAX => {
+            1..=EVENTS_PER_COMMIT_MAX => {
                 let by_node = changes.chunk_by(|a, b| a.dot.writer.node == b.dot.writer.node);
-                let happenings = by_node.flat_map(|changes| happenings(changes, &views.roster));
-                self.happenings.hold_all(happenings, at_ms);
+                let events = by_node.flat_map(|changes| settings_events(changes, &views.roster));
+                self.events.publish_all_lazy(events, at_ms);
             }
             _ => {
-                let sums = Happening::of_many_changes(settings(), &views.roster);
-                self.happenings.tell_all(sums, at_ms);
+                let sums = FeedEvent::of_many_changes(settings(), &views.roster);
+                self.events.publish_all(sums, at_ms);
             }
         }
-        self.changes.tell_all(settings().cloned(), at_ms);
+        self.changes.publish_all(settings().cloned(), at_ms);
     }
 
     fn tell_ended(&mut self, trials: &[SignedChange]) {
         let (at_ms, views) = (self.clock.now().wall_ms, self.views.borrow());
-        let ended = trials.iter().map(|trial| Happening::of_ended_trial(trial, &views.roster));
-        self.happenings.tell_all(ended.collect::<Vec<_>>(), at_ms);
-        self.changes.tell_all(trials.iter().cloned(), at_ms);
+        let ended = trials.iter().map(|trial| FeedEvent::of_ended_trial(trial, &views.roster));
+        self.events.publish_all(ended.collect::<Vec<_>>(), at_ms);
+        self.changes.publish_all(trials.iter().cloned(), at_ms);
     }
 }
 
 /// Returns the settings events for changes written by one node. Most nodes have no readers, so
 /// events for small changes are formatted lazily.
-fn happenings(changes: &[SignedChange], roster: &Roster) -> impl Iterator<Item = Held<Happening>> {
+fn settings_events(
+    changes: &[SignedChange],
+    roster: &Roster,
+) -> impl Iterator<Item = FeedItem<FeedEvent>> {
     let on: Arc<str> = roster.name_of(&changes[0].dot.writer.node).into();
     changes.iter().filter(|change| !change.path.is_reserved()).cloned().map(move |change| {
         let (is_small, on) = (change.size_bytes() <= LAZY_BYTES_MAX, on.clone());
-        let make = move || Happening::of_change(&change, on.to_string());
-        if is_small { Held::lazy(make) } else { Held::Made(make()) }
+        let make = move || FeedEvent::of_change(&change, on.to_string());
+        if is_small { FeedItem::lazy(make) } else { FeedItem::Made(make()) }
     })
 }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use peerage_cluster::roster::Standing;
+use peerage_cluster::roster::MembershipState;
 
 /// A membership's request to its node to end it.
 #[derive(Debug, Clone)]
-pub enum End {
+pub enum MembershipEnd {
     /// The roster says that the node was removed or has left.
-    Standing(Standing),
+    Standing(MembershipState),
     /// Another host with this node's key is alive, and was started before this one.
     Twin {
         /// The member that reported the duplicate identity.

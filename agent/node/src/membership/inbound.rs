@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use peerage_cluster::roster::Member;
 use peerage_cluster::wire::CloseCode;
-use peerage_mesh::{Datagram, Frame, Mesh, Message, Session, Shares};
+use peerage_mesh::{Datagram, Frame, Mesh, Message, PerPeerLimits, Session};
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tracing::{debug, warn};
 
-use super::liveness::Heard;
+use super::liveness::ReceivedDatagram;
 use super::members::Members;
+use super::node_meta::ReceivedMessage;
 use super::sessions::Sessions;
 use super::tasks::Tasks;
-use super::vitals::Received;
-use crate::admission::{Pending, answer};
+use crate::admission::{PendingAdmissions, serve_uses_query};
 use crate::replica::sync::SyncError;
 use crate::replica::{ReplicaHandle, WriteFailure};
 
@@ -23,46 +23,52 @@ const SESSIONS_SERVED_MAX: usize = 16;
 const SESSIONS_EACH_MAX: usize = 2;
 
 /// A mesh queue that successive memberships take turns to lock.
-pub type Lent<T> = Arc<Mutex<mpsc::Receiver<T>>>;
+pub type SharedReceiver<T> = Arc<Mutex<mpsc::Receiver<T>>>;
 
 /// The mesh's queues of incoming traffic from members.
 #[derive(Clone)]
 pub struct Inbound {
     /// For the failure detector.
-    pub datagrams: Lent<Datagram>,
+    pub datagrams: SharedReceiver<Datagram>,
     /// For the node metadata task.
-    pub vitals: Lent<Message>,
+    pub vitals: SharedReceiver<Message>,
     /// The digests of other members.
-    pub digests: Lent<Message>,
+    pub digests: SharedReceiver<Message>,
     /// For the replica.
-    pub frames: Lent<Frame>,
+    pub frames: SharedReceiver<Frame>,
     /// For anti-entropy.
-    pub sessions: Lent<Session>,
+    pub sessions: SharedReceiver<Session>,
     /// Queries about the use count of invitations.
-    pub questions: Lent<Session>,
+    pub questions: SharedReceiver<Session>,
     /// Queries for this node's clock.
-    pub clocks: Lent<Session>,
+    pub clocks: SharedReceiver<Session>,
     /// GC round requests.
-    pub cuts: Lent<Session>,
+    pub cuts: SharedReceiver<Session>,
 }
 
-pub(super) async fn carry_datagrams(from: Lent<Datagram>, to: mpsc::Sender<Heard>) {
+pub(super) async fn forward_datagrams(
+    from: SharedReceiver<Datagram>,
+    to: mpsc::Sender<ReceivedDatagram>,
+) {
     let mut from = from.lock().await;
     while let Some(Datagram { from, bytes }) = from.recv().await {
         // A full queue loses datagrams, as a network would.
-        let _ = to.try_send(Heard { from, bytes });
+        let _ = to.try_send(ReceivedDatagram { from, bytes });
     }
 }
 
-pub(super) async fn carry_messages(from: Lent<Message>, to: mpsc::Sender<Received>) {
+pub(super) async fn forward_messages(
+    from: SharedReceiver<Message>,
+    to: mpsc::Sender<ReceivedMessage>,
+) {
     let mut from = from.lock().await;
     while let Some(Message { from, bytes }) = from.recv().await {
-        let _ = to.try_send(Received { from, bytes });
+        let _ = to.try_send(ReceivedMessage { from, bytes });
     }
 }
 
-pub(super) async fn take_frames(
-    frames: Lent<Frame>,
+pub(super) async fn receive_pushes(
+    frames: SharedReceiver<Frame>,
     members: Members,
     sessions: Sessions,
     mesh: Mesh,
@@ -71,15 +77,15 @@ pub(super) async fn take_frames(
     let mut frames = frames.lock().await;
     // Permits are per peer and are held while a frame waits for the sync limiter, so no frame waits
     // for another peer's.
-    while let Some(Frame { from, bytes, place }) = frames.recv().await {
+    while let Some(Frame { from, bytes, place: permit }) = frames.recv().await {
         // A just-removed peer is about to be disconnected, but may still object until then.
-        let has_say = |peer: &Member| peer.is_current() || peer.may_object();
+        let has_say = |peer: &Member| peer.is_current() || peer.can_refute();
         if !members.roster().member(&from).is_some_and(has_say) {
             continue;
         }
         let (sessions, mesh) = (sessions.clone(), mesh.clone());
         tasks.spawn(async move {
-            match sessions.take_push(from, &bytes).await {
+            match sessions.handle_push(from, &bytes).await {
                 Ok(()) => {}
                 Err(SyncError::Own(WriteFailure::Stopping)) => {
                     debug!(peer = %from.short(), "a push came as this node stops");
@@ -94,22 +100,22 @@ pub(super) async fn take_frames(
                     }
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 pub(super) async fn serve_sessions(
-    asked: Lent<Session>,
+    asked: SharedReceiver<Session>,
     replica: ReplicaHandle,
     sessions: Sessions,
     tasks: Tasks,
 ) {
     let mut asked = asked.lock().await;
-    let room = Arc::new(Semaphore::new(SESSIONS_SERVED_MAX));
-    let shares = Shares::new(SESSIONS_EACH_MAX);
+    let session_slots = Arc::new(Semaphore::new(SESSIONS_SERVED_MAX));
+    let peer_limits = PerPeerLimits::new(SESSIONS_EACH_MAX);
     while let Some(session) = asked.recv().await {
-        let Ok(of_peer) = shares.of(session.from).try_acquire_owned() else {
+        let Ok(of_peer) = peer_limits.for_peer(session.from).try_acquire_owned() else {
             session.refuse_as_busy();
             continue;
         };
@@ -118,29 +124,29 @@ pub(super) async fn serve_sessions(
             // might rely on this node's copy.
             continue;
         }
-        let (sessions, room) = (sessions.clone(), room.clone());
+        let (sessions, session_slots) = (sessions.clone(), session_slots.clone());
         tasks.spawn(async move {
-            let Ok(place) = room.acquire_owned().await else { return };
+            let Ok(permit) = session_slots.acquire_owned().await else { return };
             let Session { from, send, recv } = session;
             if let Err(error) = sessions.run(from, send, recv).await {
                 debug!(peer = %from.short(), %error, "a session ended early");
             }
-            drop((place, of_peer));
+            drop((permit, of_peer));
         });
     }
 }
 
-pub(super) async fn answer_questions(
-    questions: Lent<Session>,
+pub(super) async fn serve_invite_queries(
+    questions: SharedReceiver<Session>,
     members: Members,
-    pending: Arc<Pending>,
+    pending: Arc<PendingAdmissions>,
     tasks: Tasks,
 ) {
     let mut questions = questions.lock().await;
     while let Some(Session { from, mut send, mut recv }) = questions.recv().await {
         let (roster, pending) = (members.roster(), pending.clone());
         tasks.spawn(async move {
-            if let Err(error) = answer(&roster, &pending, &mut send, &mut recv).await {
+            if let Err(error) = serve_uses_query(&roster, &pending, &mut send, &mut recv).await {
                 debug!(peer = %from.short(), %error, "a question was not answered");
             }
         });

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerage_host::clock::Clock;
-use peerage_swim::liveness::{Evidence, Liveness, LivenessEvent, Outputs, Standing};
-use peerage_swim::overlay::Kept;
+use peerage_swim::liveness::{Evidence, Liveness, LivenessEvent, MemberStatus, Outputs};
+use peerage_swim::overlay::ActiveView;
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -35,7 +35,7 @@ const BATCH_MAX: usize = 64;
 const REFRESH: Duration = Duration::from_secs(2);
 
 /// The status of every other member, by id.
-pub type Standings = Arc<BTreeMap<NodeId, Standing>>;
+pub type MemberStatuses = Arc<BTreeMap<NodeId, MemberStatus>>;
 
 /// Sends datagrams to peers without blocking. A datagram that cannot be sent immediately is
 /// dropped.
@@ -63,54 +63,54 @@ impl<F: Fn(NodeId, Bytes) + Send + 'static> Datagrams for F {
 
 /// A datagram from an authenticated peer.
 #[derive(Debug, Clone)]
-pub struct Heard {
+pub struct ReceivedDatagram {
     /// The peer.
     pub from: NodeId,
     /// The payload.
     pub bytes: Bytes,
 }
 
-enum Command {
-    Met(NodeId),
+enum LivenessCommand {
+    Connected(NodeId),
     Evidence(NodeId, Evidence),
     Left(NodeId),
-    Goodbye(oneshot::Sender<()>),
+    Leave(oneshot::Sender<()>),
 }
 
 /// A handle to the task. The task ends when all handles are dropped, or after the leave message.
 #[derive(Debug, Clone)]
 pub struct LivenessHandle {
-    commands: mpsc::Sender<Command>,
-    standings: watch::Receiver<Standings>,
+    commands: mpsc::Sender<LivenessCommand>,
+    standings: watch::Receiver<MemberStatuses>,
     health: watch::Receiver<u32>,
     events: broadcast::Sender<Arc<LivenessEvent>>,
-    mark: Arc<AtomicU32>,
+    short_digest: Arc<AtomicU32>,
     differing: watch::Receiver<Option<NodeId>>,
 }
 
 impl LivenessHandle {
-    /// Starts the task, which publishes the active view to `kept`. The times in [`Standing`] are
+    /// Starts the task, which publishes the active view to `kept`. The times in [`MemberStatus`] are
     /// from `clock`. `inbox` should have a capacity of [`INBOX_LEN`].
     pub fn spawn(
         key: Keypair,
         core: Liveness,
-        kept: watch::Sender<Kept>,
+        kept: watch::Sender<ActiveView>,
         clock: Clock,
         members: watch::Receiver<BTreeSet<NodeId>>,
-        inbox: mpsc::Receiver<Heard>,
+        inbox: mpsc::Receiver<ReceivedDatagram>,
         datagrams: impl Datagrams,
     ) -> Self {
         let (commands, command_rx) = mpsc::channel(COMMANDS_LEN);
-        let (standings_tx, standings) = watch::channel(Standings::default());
+        let (standings_tx, standings) = watch::channel(MemberStatuses::default());
         let (health_tx, health) = watch::channel(1);
         let (events, _) = broadcast::channel(EVENTS_LEN);
         let (mark, (differing_tx, differing)) = (Arc::<AtomicU32>::default(), watch::channel(None));
-        let task = Task {
+        let task = LivenessTask {
             core,
             kept,
-            mark: mark.clone(),
+            short_digest: mark.clone(),
             differing: differing_tx,
-            beat: None,
+            heartbeat: None,
             key,
             clock,
             datagrams,
@@ -119,24 +119,24 @@ impl LivenessHandle {
             events: events.clone(),
             published: clock.zero(),
             unpublished: false,
-            untold: Vec::new(),
+            pending_events: Vec::new(),
         };
         tokio::spawn(task.run(members, inbox, command_rx));
-        Self { commands, standings, health, events, mark, differing }
+        Self { commands, standings, health, events, short_digest: mark, differing }
     }
 
     /// Sets the short replica digest that heartbeats carry.
-    pub fn mark(&self, mark: u32) {
-        self.mark.store(mark, Ordering::Relaxed);
+    pub fn set_short_digest(&self, mark: u32) {
+        self.short_digest.store(mark, Ordering::Relaxed);
     }
 
     /// Returns a watch channel of the last member whose heartbeat carried a different digest.
-    pub fn differing(&self) -> watch::Receiver<Option<NodeId>> {
+    pub fn digest_mismatches(&self) -> watch::Receiver<Option<NodeId>> {
         self.differing.clone()
     }
 
     /// Returns a watch channel of the members' statuses.
-    pub fn standings(&self) -> watch::Receiver<Standings> {
+    pub fn statuses(&self) -> watch::Receiver<MemberStatuses> {
         self.standings.clone()
     }
 
@@ -152,65 +152,65 @@ impl LivenessHandle {
     }
 
     /// Reports a new connection to `node`.
-    pub fn met(&self, node: NodeId) {
-        self.tell(Command::Met(node));
+    pub fn on_connected(&self, node: NodeId) {
+        self.send_hint(LivenessCommand::Connected(node));
     }
 
     /// Reports a hint that `node` is down, which triggers an immediate probe.
-    pub fn evidence(&self, node: NodeId, evidence: Evidence) {
-        self.tell(Command::Evidence(node, evidence));
+    pub fn report_evidence(&self, node: NodeId, evidence: Evidence) {
+        self.send_hint(LivenessCommand::Evidence(node, evidence));
     }
 
     /// Reports that `node` closed its connection because it is shutting down or leaving.
-    pub fn left(&self, node: NodeId) {
-        self.tell(Command::Left(node));
+    pub fn on_peer_left(&self, node: NodeId) {
+        self.send_hint(LivenessCommand::Left(node));
     }
 
     /// Sends a leave message to all members and ends the task. Returns once the datagrams have been
     /// passed to the mesh.
-    pub async fn goodbye(&self) {
-        let (done, said) = oneshot::channel();
-        if self.commands.send(Command::Goodbye(done)).await.is_ok() {
+    pub async fn leave(&self) {
+        let (done, finished) = oneshot::channel();
+        if self.commands.send(LivenessCommand::Leave(done)).await.is_ok() {
             // An error means that the task has already ended.
-            let _ = said.await;
+            let _ = finished.await;
         }
     }
 
     /// Sends a command, or drops it if the queue is full. These commands are only hints that speed
     /// up detection.
-    fn tell(&self, command: Command) {
+    fn send_hint(&self, command: LivenessCommand) {
         let _ = self.commands.try_send(command);
     }
 }
 
-struct Task<D> {
+struct LivenessTask<D> {
     core: Liveness,
-    kept: watch::Sender<Kept>,
-    mark: Arc<AtomicU32>,
+    kept: watch::Sender<ActiveView>,
+    short_digest: Arc<AtomicU32>,
     differing: watch::Sender<Option<NodeId>>,
     /// The recipient of the last heartbeat, and its ACK count before that.
-    beat: Option<(NodeId, u64)>,
+    heartbeat: Option<(NodeId, u64)>,
     key: Keypair,
     clock: Clock,
     datagrams: D,
-    standings: watch::Sender<Standings>,
+    standings: watch::Sender<MemberStatuses>,
     health: watch::Sender<u32>,
     events: broadcast::Sender<Arc<LivenessEvent>>,
     published: Instant,
     /// Whether a datagram was received since `published`.
     unpublished: bool,
     /// Events since `published`. They are sent after the statuses have been published.
-    untold: Vec<LivenessEvent>,
+    pending_events: Vec<LivenessEvent>,
 }
 
-impl<D: Datagrams> Task<D> {
+impl<D: Datagrams> LivenessTask<D> {
     async fn run(
         mut self,
         mut members: watch::Receiver<BTreeSet<NodeId>>,
-        mut inbox: mpsc::Receiver<Heard>,
-        mut commands: mpsc::Receiver<Command>,
+        mut inbox: mpsc::Receiver<ReceivedDatagram>,
+        mut commands: mpsc::Receiver<LivenessCommand>,
     ) {
-        self.teach(&members.borrow_and_update().clone());
+        self.set_members(&members.borrow_and_update().clone());
         let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
             let deadline = self.core.next_deadline().map(|deadline| self.clock.zero() + deadline);
@@ -219,39 +219,39 @@ impl<D: Datagrams> Task<D> {
             tokio::select! {
                 biased;
                 command = commands.recv() => match command {
-                    Some(Command::Met(node)) => {
+                    Some(LivenessCommand::Connected(node)) => {
                         if let Some((_, rtt)) = self.datagrams.confirmations(node) {
-                            let outputs = self.core.met(self.clock.now(), node, rtt);
-                            self.carry_out(outputs);
+                            let outputs = self.core.on_connected(self.clock.now(), node, rtt);
+                            self.apply_outputs(outputs);
                         }
                     }
-                    Some(Command::Evidence(node, evidence)) => {
-                        let outputs = self.core.evidence(self.clock.now(), node, evidence);
-                        self.carry_out(outputs);
+                    Some(LivenessCommand::Evidence(node, evidence)) => {
+                        let outputs = self.core.on_evidence(self.clock.now(), node, evidence);
+                        self.apply_outputs(outputs);
                     }
-                    Some(Command::Left(node)) => {
-                        let outputs = self.core.left(self.clock.now(), node);
-                        self.carry_out(outputs);
+                    Some(LivenessCommand::Left(node)) => {
+                        let outputs = self.core.on_peer_left(self.clock.now(), node);
+                        self.apply_outputs(outputs);
                     }
-                    Some(Command::Goodbye(done)) => {
-                        let outputs = self.core.goodbye(self.clock.now(), &self.key);
-                        self.carry_out(outputs);
+                    Some(LivenessCommand::Leave(done)) => {
+                        let outputs = self.core.leave(self.clock.now(), &self.key);
+                        self.apply_outputs(outputs);
                         let _ = done.send(());
                         return;
                     }
                     None => return,
                 },
                 Ok(()) = members.changed() => {
-                    self.teach(&members.borrow_and_update().clone());
+                    self.set_members(&members.borrow_and_update().clone());
                 }
                 count = inbox.recv_many(&mut batch, BATCH_MAX) => {
                     if count == 0 {
                         return;
                     }
-                    self.core.mark(self.mark.load(Ordering::Relaxed));
-                    for Heard { from, bytes } in batch.drain(..) {
-                        match self.core.heard(self.clock.now(), from, &bytes) {
-                            Ok(outputs) => self.carry_out(outputs),
+                    self.core.set_replica_hash(self.short_digest.load(Ordering::Relaxed));
+                    for ReceivedDatagram { from, bytes } in batch.drain(..) {
+                        match self.core.on_datagram(self.clock.now(), from, &bytes) {
+                            Ok(outputs) => self.apply_outputs(outputs),
                             Err(refused) => {
                                 tracing::debug!(%from, %refused, "a liveness datagram was refused");
                             }
@@ -263,15 +263,16 @@ impl<D: Datagrams> Task<D> {
                         self.expire_if_due();
                     }
                 }
-                () = reached(deadline) => self.expire_if_due(),
+                () = sleep_until_or_forever(deadline) => self.expire_if_due(),
             }
             let health = self.core.local_health_multiplier();
             self.health.send_if_modified(|known| std::mem::replace(known, health) != health);
-            if *self.kept.borrow() != *self.core.kept() {
-                self.kept.send_replace(self.core.kept().clone());
+            if *self.kept.borrow() != *self.core.active_view() {
+                self.kept.send_replace(self.core.active_view().clone());
             }
             // Publish once per batch, since the status map is as large as the roster.
-            if !self.untold.is_empty() || (self.unpublished && self.published.elapsed() >= REFRESH)
+            if !self.pending_events.is_empty()
+                || (self.unpublished && self.published.elapsed() >= REFRESH)
             {
                 self.publish();
             }
@@ -281,55 +282,55 @@ impl<D: Datagrams> Task<D> {
     fn expire_if_due(&mut self) {
         let now = self.clock.now();
         if self.core.next_deadline().is_some_and(|deadline| deadline <= now.mono) {
-            if let Some((node, before)) = self.beat.take()
+            if let Some((node, before)) = self.heartbeat.take()
                 && let Some((count, rtt)) = self.datagrams.confirmations(node)
             {
                 if count == before {
-                    self.beat = Some((node, before));
+                    self.heartbeat = Some((node, before));
                 } else {
-                    let outputs = self.core.confirmed(now, node, rtt);
-                    self.carry_out(outputs);
+                    let outputs = self.core.on_heartbeat_acked(now, node, rtt);
+                    self.apply_outputs(outputs);
                 }
             }
-            self.core.mark(self.mark.load(Ordering::Relaxed));
-            let outputs = self.core.expired(now);
-            self.carry_out(outputs);
+            self.core.set_replica_hash(self.short_digest.load(Ordering::Relaxed));
+            let outputs = self.core.on_timeout(now);
+            self.apply_outputs(outputs);
         }
     }
 
-    fn teach(&mut self, members: &BTreeSet<NodeId>) {
-        let outputs = self.core.members(self.clock.now(), members.iter().copied().collect());
-        self.carry_out(outputs);
-        self.kept.send_replace(self.core.kept().clone());
+    fn set_members(&mut self, members: &BTreeSet<NodeId>) {
+        let outputs = self.core.set_members(self.clock.now(), members.iter().copied().collect());
+        self.apply_outputs(outputs);
+        self.kept.send_replace(self.core.active_view().clone());
         self.publish();
     }
 
-    fn carry_out(&mut self, outputs: Outputs) {
+    fn apply_outputs(&mut self, outputs: Outputs) {
         for (node, datagram) in outputs.send {
             self.datagrams.send_datagram(node, datagram.into());
         }
-        if let Some((node, beat)) = outputs.beat {
-            self.beat = self.datagrams.confirmations(node).map(|(count, _)| (node, count));
-            self.datagrams.send_beat(node, beat.into());
+        if let Some((node, heartbeat)) = outputs.beat {
+            self.heartbeat = self.datagrams.confirmations(node).map(|(count, _)| (node, count));
+            self.datagrams.send_beat(node, heartbeat.into());
         }
         if outputs.differs.is_some() {
             self.differing.send_replace(outputs.differs);
         }
-        self.untold.extend(outputs.notify);
+        self.pending_events.extend(outputs.notify);
     }
 
     fn publish(&mut self) {
-        self.standings.send_replace(Arc::new(self.core.standings().collect()));
+        self.standings.send_replace(Arc::new(self.core.statuses().collect()));
         self.published = Instant::now();
         self.unpublished = false;
-        for event in self.untold.drain(..) {
+        for event in self.pending_events.drain(..) {
             // There may be no subscribers.
             let _ = self.events.send(Arc::new(event));
         }
     }
 }
 
-async fn reached(deadline: Option<Instant>) {
+async fn sleep_until_or_forever(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => future::pending().await,
@@ -340,14 +341,14 @@ async fn reached(deadline: Option<Instant>) {
 mod tests {
     use std::sync::Mutex;
 
-    use peerage_swim::liveness::{State, Why};
-    use peerage_swim::overlay::KEPT_MAX;
+    use peerage_swim::liveness::{State, StateReason};
+    use peerage_swim::overlay::ACTIVE_VIEW_MAX;
     use rand::SeedableRng;
     use rand::rngs::StdRng;
 
     use super::*;
 
-    type Inboxes = Arc<Mutex<BTreeMap<NodeId, mpsc::Sender<Heard>>>>;
+    type Inboxes = Arc<Mutex<BTreeMap<NodeId, mpsc::Sender<ReceivedDatagram>>>>;
 
     struct Node {
         id: NodeId,
@@ -371,11 +372,12 @@ mod tests {
         let inboxes = inboxes.clone();
         let send = move |to: NodeId, bytes: Bytes| {
             if let Some(inbox) = inboxes.lock().unwrap().get(&to) {
-                let _ = inbox.try_send(Heard { from: id_of_me, bytes });
+                let _ = inbox.try_send(ReceivedDatagram { from: id_of_me, bytes });
             }
         };
         let rng = StdRng::seed_from_u64(u64::from(node));
-        let (core, kept) = (Liveness::new(id_of_me, boot, KEPT_MAX, rng), watch::Sender::default());
+        let (core, kept) =
+            (Liveness::new(id_of_me, boot, ACTIVE_VIEW_MAX, rng), watch::Sender::default());
         let handle =
             LivenessHandle::spawn(key(node), core, kept, Clock::start(), members, inbox, send);
         Node { id: id_of_me, handle, _members: members_tx }
@@ -387,65 +389,71 @@ mod tests {
     }
 
     /// Waits at most `bound` until `node` sees `about` in `state`.
-    async fn until(node: &Node, about: NodeId, state: State, bound: Duration) -> Standing {
-        let mut standings = node.handle.standings();
+    async fn wait_for_state(
+        node: &Node,
+        about: NodeId,
+        state: State,
+        bound: Duration,
+    ) -> MemberStatus {
+        let mut standings = node.handle.statuses();
         let seen = standings.wait_for(|s| s.get(&about).is_some_and(|s| s.state == state));
         let seen = tokio::time::timeout(bound, seen).await.expect("in time").expect("it runs");
         seen[&about].clone()
     }
 
-    async fn settle(nodes: &[Node]) {
+    async fn wait_all_alive(nodes: &[Node]) {
         for node in nodes {
             for other in nodes.iter().filter(|other| other.id != node.id) {
-                until(node, other.id, State::Alive, Duration::from_secs(3)).await;
+                wait_for_state(node, other.id, State::Alive, Duration::from_secs(3)).await;
             }
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_goodbye_is_seen_by_all_at_once() {
+    async fn leave_is_seen_by_all_immediately() {
         let (nodes, inboxes) = fleet(5);
-        settle(&nodes).await;
+        wait_all_alive(&nodes).await;
         let mut events = nodes[1].handle.events();
-        nodes[0].handle.goodbye().await;
+        nodes[0].handle.leave().await;
         inboxes.lock().unwrap().remove(&nodes[0].id);
         for node in &nodes[1..] {
-            let standing = until(node, id(0), State::Left, Duration::from_millis(200)).await;
-            assert_eq!(standing.why, Why::Goodbye);
+            let standing =
+                wait_for_state(node, id(0), State::Left, Duration::from_millis(200)).await;
+            assert_eq!(standing.why, StateReason::Goodbye);
         }
         let event = events.recv().await.unwrap();
         assert_eq!((event.node, event.to), (id(0), State::Left));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_falls_silent_is_down_and_returns_with_its_next_boot() {
+    async fn silent_node_is_down_until_its_next_boot() {
         let (mut nodes, inboxes) = fleet(5);
-        settle(&nodes).await;
+        wait_all_alive(&nodes).await;
         inboxes.lock().unwrap().remove(&id(0));
         drop(nodes.remove(0));
         for node in &nodes {
-            until(node, id(0), State::Down, Duration::from_secs(4)).await;
+            wait_for_state(node, id(0), State::Down, Duration::from_secs(4)).await;
         }
         nodes.push(start(0, 2, 5, &inboxes));
         for node in &nodes[..4] {
-            let standing = until(node, id(0), State::Alive, Duration::from_secs(4)).await;
+            let standing = wait_for_state(node, id(0), State::Alive, Duration::from_secs(4)).await;
             assert_eq!(standing.boot, Some(2));
         }
     }
 
     /// A node gets such a boot number after a member has forged the largest accepted one for it.
     #[tokio::test(start_paused = true)]
-    async fn the_largest_boot_number_that_is_believed_has_grown_since_1970() {
+    async fn accepted_boot_number_limit_grows_with_time() {
         let inboxes = Inboxes::default();
-        settle(&[start(0, (1 << 40) + 1, 2, &inboxes), start(1, 1, 2, &inboxes)]).await;
+        wait_all_alive(&[start(0, (1 << 40) + 1, 2, &inboxes), start(1, 1, 2, &inboxes)]).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_removed_member_vanishes_from_the_standings() {
+    async fn removed_member_has_no_status() {
         let (nodes, _inboxes) = fleet(3);
-        settle(&nodes).await;
+        wait_all_alive(&nodes).await;
         nodes[0]._members.send_replace([id(0), id(1)].into());
-        let mut standings = nodes[0].handle.standings();
+        let mut standings = nodes[0].handle.statuses();
         let vanished = standings.wait_for(|standings| !standings.contains_key(&id(2)));
         tokio::time::timeout(Duration::from_secs(1), vanished).await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_secs(10)).await;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use peerage_cluster::roster::Roster;
-use peerage_swim::liveness::{Standing, State};
-use peerage_swim::overlay::Kept;
+use peerage_swim::liveness::{MemberStatus, State};
+use peerage_swim::overlay::ActiveView;
 use peerage_types::id::NodeId;
 use tokio::sync::watch;
 
-use super::liveness::{LivenessHandle, Standings};
+use super::liveness::{LivenessHandle, MemberStatuses};
 use crate::replica::{ReplicaHandle, Views};
 
 /// A live view of the roster and the members' liveness.
@@ -19,8 +19,8 @@ pub struct Members {
     /// This node.
     pub me: NodeId,
     views: watch::Receiver<Views>,
-    standings: watch::Receiver<Standings>,
-    kept: watch::Receiver<Kept>,
+    standings: watch::Receiver<MemberStatuses>,
+    kept: watch::Receiver<ActiveView>,
 }
 
 impl Members {
@@ -28,18 +28,18 @@ impl Members {
         me: NodeId,
         replica: &ReplicaHandle,
         liveness: &LivenessHandle,
-        kept: watch::Receiver<Kept>,
+        kept: watch::Receiver<ActiveView>,
     ) -> Self {
-        Self { me, views: replica.views(), standings: liveness.standings(), kept }
+        Self { me, views: replica.views(), standings: liveness.statuses(), kept }
     }
 
     /// Returns the active view: the members to which this node keeps a connection.
-    pub fn kept(&self) -> Kept {
+    pub fn active_view(&self) -> ActiveView {
         self.kept.borrow().clone()
     }
 
     /// Returns a watch channel of the active view.
-    pub(super) fn changing_kept(&self) -> watch::Receiver<Kept> {
+    pub(super) fn watch_active_view(&self) -> watch::Receiver<ActiveView> {
         self.kept.clone()
     }
 
@@ -54,30 +54,30 @@ impl Members {
     }
 
     /// Returns the status of every other member.
-    pub fn standings(&self) -> Standings {
+    pub fn statuses(&self) -> MemberStatuses {
         self.standings.borrow().clone()
     }
 
     /// Returns a watch channel of the members' statuses.
-    pub fn changing_standings(&self) -> watch::Receiver<Standings> {
+    pub fn watch_statuses(&self) -> watch::Receiver<MemberStatuses> {
         self.standings.clone()
     }
 
     /// Returns the status of another member.
-    pub fn standing(&self, node: &NodeId) -> Option<Standing> {
+    pub fn status(&self, node: &NodeId) -> Option<MemberStatus> {
         self.standings.borrow().get(node).cloned()
     }
 
     /// Returns the other current members that are believed to be alive.
     pub fn alive(&self) -> BTreeSet<NodeId> {
-        let standings = self.standings();
+        let standings = self.statuses();
         let alive = |id: &NodeId| standings.get(id).is_some_and(|s| s.state == State::Alive);
         self.roster().others(self.me).filter(alive).collect()
     }
 
     /// Returns the other current members that are not known to be down or stopped.
-    pub fn reached(&self) -> BTreeSet<NodeId> {
-        let standings = self.standings();
+    pub fn reachable(&self) -> BTreeSet<NodeId> {
+        let standings = self.statuses();
         let is_away = |id: &NodeId| {
             standings.get(id).is_some_and(|s| matches!(s.state, State::Down | State::Left))
         };

@@ -5,36 +5,36 @@
 //! sessions. The tasks here only move data between these owners, and each takes just the handles
 //! that it uses. `start` wires them up.
 
+mod active_view;
 mod addresses;
-mod appeal;
-mod belonging;
-mod calling;
-mod chronicle;
+mod bulk_sync;
+pub mod clock_skew;
 mod commits;
-mod comparing;
+mod deps;
+mod digest_exchange;
 mod end;
-mod forgetting;
-mod greeting;
+mod events;
+mod gc;
+mod hello;
 mod inbound;
 mod isolation;
-mod keeping;
-mod lagging;
+mod key_distribution;
+mod lag;
 pub mod liveness;
-mod meetings;
 mod members;
+pub mod node_meta;
 mod notices;
-mod objections;
+mod notify_removed;
 mod outbound;
-mod parts;
-mod sealing;
+mod peer_events;
+mod refute_removal;
+mod rejections;
+mod roster_watch;
 mod sessions;
-mod spreading;
 mod stalls;
-mod standings;
-mod starting;
+mod start;
+mod state_changes;
 mod tasks;
-pub mod timekeeping;
-pub mod vitals;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,35 +42,35 @@ use std::time::Duration;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::wire::Hello;
 use peerage_mesh::Mesh;
-use peerage_model::guests::Marks;
+use peerage_model::guests::Labels;
 use peerage_types::id::{DataCenterId, NodeId};
 use tokio::sync::{mpsc, watch};
 
-use crate::admission::Pending;
+use crate::admission::PendingAdmissions;
 use crate::notices::Notices;
 use crate::replica::ReplicaHandle;
 
-pub use calling::Calling;
-pub use chronicle::Chronicle;
-pub use end::End;
-pub use forgetting::Forgetting;
-pub use inbound::{Inbound, Lent};
-pub use isolation::Horizon;
-pub use lagging::Lagging;
+pub use deps::MembershipDeps;
+pub use end::MembershipEnd;
+pub use events::EventSink;
+pub use gc::GcCoordinator;
+pub use inbound::{Inbound, SharedReceiver};
+pub use isolation::IsolationDetector;
+pub use lag::LagTracker;
 pub use members::Members;
-pub use notices::{asked_out, name_clash};
-pub use objections::{Contested, Grounds, Objections};
-pub use parts::Parts;
+pub use notices::{name_clash, pending_removal_notice};
+pub use notify_removed::RemovalNotifier;
+pub use rejections::{MembershipRejectionReason, MembershipRejections, RejectionReport};
 pub use sessions::Sessions;
-pub use stalls::stalled;
-pub use starting::Opening;
+pub use stalls::describe_black_hole;
+pub use start::MembershipStartup;
 
-use greeting::Greeting;
+use clock_skew::ClockSkewStatus;
+use hello::HelloState;
 use liveness::LivenessHandle;
-use notices::OF_A_MEMBER;
+use node_meta::NodeMetaHandle;
+use notices::MEMBER_NOTICE_KINDS;
 use tasks::Tasks;
-use timekeeping::ClockStanding;
-use vitals::VitalsHandle;
 
 /// Timeout for pushing the last writes at shutdown.
 const FLUSH_MAX: Duration = Duration::from_millis(250);
@@ -89,47 +89,47 @@ pub struct Membership {
     /// Anti-entropy sessions with other members.
     pub sessions: Sessions,
     /// The node metadata of all members.
-    pub vitals: VitalsHandle,
+    pub vitals: NodeMetaHandle,
     /// The admissions in progress.
-    pub pending: Arc<Pending>,
+    pub pending: Arc<PendingAdmissions>,
     /// The mesh.
     pub mesh: Mesh,
     /// The state of this node's clock.
-    pub time: watch::Receiver<ClockStanding>,
+    pub time: watch::Receiver<ClockSkewStatus>,
     /// This node's notices: conditions that need an operator.
     pub notices: Notices,
     /// Rejections of this membership by other nodes.
-    pub objections: Objections,
+    pub objections: MembershipRejections,
     /// Detects whether this node may be partitioned.
-    pub horizon: Horizon,
+    pub horizon: IsolationDetector,
     /// Dials removed nodes to inform them.
-    pub calling: Calling,
+    pub calling: RemovalNotifier,
     /// Runs tombstone GC rounds with the other members.
-    pub forgetting: Forgetting,
+    pub forgetting: GcCoordinator,
     /// Tracks since when each member has been out of sync with this node.
-    pub lagging: Lagging,
+    pub lagging: LagTracker,
     /// Publishes membership events.
-    pub chronicle: Chronicle,
+    pub chronicle: EventSink,
     liveness: LivenessHandle,
-    greeting: Greeting,
-    ended: mpsc::Sender<End>,
+    hello_state: HelloState,
+    ended: mpsc::Sender<MembershipEnd>,
     tasks: Tasks,
 }
 
 impl Membership {
     /// Stops all tasks, optionally after flushing writes and sending a leave message.
-    pub async fn stop(&self, goodbye: bool) {
-        if goodbye {
+    pub async fn stop(&self, send_leave: bool) {
+        if send_leave {
             let _ = tokio::time::timeout(FLUSH_MAX, self.replica.flush()).await;
-            self.liveness.goodbye().await;
+            self.liveness.leave().await;
         }
         self.vitals.stop().await;
         self.tasks.stop().await;
-        self.notices.forget(&OF_A_MEMBER);
+        self.notices.forget(&MEMBER_NOTICE_KINDS);
     }
 
     /// Asks the node to end this membership, which only the node can do.
-    pub fn end(&self, end: End) {
+    pub fn end(&self, end: MembershipEnd) {
         // A full queue means that earlier requests are still pending.
         let _ = self.ended.try_send(end);
     }
@@ -140,12 +140,12 @@ impl Membership {
     }
 
     /// Returns the tags and maintenance states as of the last commit.
-    pub fn marks(&self) -> Arc<Marks> {
+    pub fn marks(&self) -> Arc<Labels> {
         self.members.views().borrow().marks.clone()
     }
 
     /// Returns this node's hello, without the wall clock.
     pub fn hello(&self) -> Hello {
-        self.greeting.hello()
+        self.hello_state.hello()
     }
 }

@@ -4,22 +4,22 @@
 use std::collections::BTreeMap;
 
 use peerage_cluster::roster::{self, Roster};
-use peerage_crdt::Room;
+use peerage_crdt::QuotaUsage;
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeKind, State};
+use peerage_types::notice::{NoticeKind, NoticeText};
 
 use super::members::Members;
-use super::vitals::VitalsHandle;
-use super::vitals::circle::CIRCLE_MAX;
+use super::node_meta::NodeMetaHandle;
+use super::node_meta::peer_subset::CIRCLE_MAX;
 use crate::notices::Notices;
 use crate::replica::{Progress, ReplicaHandle};
 
 /// The hint for a nearly full settings quota.
-const MAKE_ROOM: &str = "remove unneeded settings: `peerage settings unset PATH`; `peerage status` shows the usage, \
+const QUOTA_HINT: &str = "remove unneeded settings: `peerage settings unset PATH`; `peerage status` shows the usage, \
      and a rejected write lists the largest consumers";
 
 /// The notice kinds that are cleared when the membership ends.
-pub(super) const OF_A_MEMBER: [NoticeKind; 14] = [
+pub(super) const MEMBER_NOTICE_KINDS: [NoticeKind; 14] = [
     NoticeKind::Removal,
     NoticeKind::Peers,
     NoticeKind::Store,
@@ -37,24 +37,28 @@ pub(super) const OF_A_MEMBER: [NoticeKind; 14] = [
 ];
 
 /// Updates the roster-derived notices, and publishes all notices in this node's metadata.
-pub(super) async fn follow_notices(members: Members, vitals: VitalsHandle, notices: Notices) {
+pub(super) async fn update_member_notices(
+    members: Members,
+    node_meta: NodeMetaHandle,
+    notices: Notices,
+) {
     let mut views = members.views();
-    let mut circles = vitals.circle_changes();
-    let mut board = notices.board();
+    let mut circles = node_meta.watch_subset_size();
+    let mut board = notices.subscribe();
     loop {
         let roster = views.borrow_and_update().roster.clone();
         let circle = *circles.borrow_and_update();
         let me = roster.member(&members.me);
-        let removal = me.and_then(|me| asked_out(me, &roster));
-        notices.set(NoticeKind::Removal, removal.map(|(what, to_do)| State::new(what, to_do)));
+        let removal = me.and_then(|me| pending_removal_notice(me, &roster));
+        notices.set(NoticeKind::Removal, removal.map(|(what, to_do)| NoticeText::new(what, to_do)));
         let clash = me.and_then(|me| name_clash(me, &roster));
-        notices.set(NoticeKind::Name, clash.map(|clash| State::new(clash.0, clash.1)));
-        let held_back = me.and_then(|me| held_back(me, &roster));
+        notices.set(NoticeKind::Name, clash.map(|clash| NoticeText::new(clash.0, clash.1)));
+        let held_back = me.and_then(|me| unaccepted_notice(me, &roster));
         notices.set(NoticeKind::Invitation, held_back);
         let others = roster.others(members.me).count();
-        notices.set(NoticeKind::Vitals, incomplete_vitals(others, circle));
-        let told = board.borrow_and_update().told();
-        vitals.tell(|own| own.notices = told);
+        notices.set(NoticeKind::Vitals, partial_metadata_notice(others, circle));
+        let summary = board.borrow_and_update().to_shared();
+        node_meta.update(|own| own.notices = summary);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             changed = circles.changed() => if changed.is_err() { return },
@@ -64,17 +68,21 @@ pub(super) async fn follow_notices(members: Members, vitals: VitalsHandle, notic
 }
 
 /// Updates the notices for the settings quota and for equivocation.
-pub(super) async fn follow_settings(replica: ReplicaHandle, members: Members, notices: Notices) {
+pub(super) async fn update_settings_notices(
+    replica: ReplicaHandle,
+    members: Members,
+    notices: Notices,
+) {
     let mut progress = replica.progress();
     let mut stands = false;
     loop {
         let now = progress.borrow_and_update().clone();
-        let shortage = now.room.shortage(stands);
+        let shortage = now.room.nearly_full_warning(stands);
         stands = shortage.is_some();
-        let shortage = shortage.map(|message| short_of_room(message, &now, &members.roster()));
+        let shortage = shortage.map(|message| quota_notice(message, &now, &members.roster()));
         notices.set(NoticeKind::Store, shortage);
         let twice = progress.borrow().twice.clone();
-        notices.set(NoticeKind::Contradiction, contradiction(&twice, &members.roster()));
+        notices.set(NoticeKind::Contradiction, equivocation_notice(&twice, &members.roster()));
         if progress.changed().await.is_err() {
             return;
         }
@@ -83,35 +91,38 @@ pub(super) async fn follow_settings(replica: ReplicaHandle, members: Members, no
 
 /// Returns the notice for a nearly full quota. It names a node that wrote more than half of the
 /// data, if there is one.
-fn short_of_room(message: String, progress: &Progress, roster: &Roster) -> State {
-    let Room { settings, records, .. } = progress.room;
+fn quota_notice(message: String, progress: &Progress, roster: &Roster) -> NoticeText {
+    let QuotaUsage { settings, records, .. } = progress.room;
     let most = progress.largest_writer.filter(|(_, bytes)| {
         let all = settings.total() + records.total();
         roster.all().count() > 1 && *bytes > all / 2
     });
-    let Some((node, bytes)) = most else { return State::new(message, MAKE_ROOM) };
+    let Some((node, bytes)) = most else { return NoticeText::new(message, QUOTA_HINT) };
     let (name, megabytes) = (roster.name_of(&node), bytes / 1_000_000);
     let refused = match progress.is_flooded {
         true => format!(", and nothing more is taken of {name} until there is room"),
         false => String::new(),
     };
-    State::new(
+    NoticeText::new(
         format!("{message}. {name} wrote most of what is kept ({megabytes} MB){refused}"),
         format!(
-            "{MAKE_ROOM}; or list what {name} wrote: `peerage settings history --by {name}`, and take it \
+            "{QUOTA_HINT}; or list what {name} wrote: `peerage settings history --by {name}`, and take it \
              back: `peerage settings revert --by {name} --since TIME`"
         ),
     )
 }
 
 /// Returns the message and hint for a member whose removal awaits a second member's confirmation.
-pub fn asked_out(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
-    let asked = member.asked_out()?;
+pub fn pending_removal_notice(
+    member: &roster::Member,
+    roster: &Roster,
+) -> Option<(String, String)> {
+    let asked = member.pending_removal()?;
     let name = &member.name;
     Some((
         format!(
             "{} asked to remove {name}, which objects: it stays until another member says so, too",
-            asked.in_words(roster)
+            asked.describe(roster)
         ),
         format!(
             "if it is to go: `peerage members confirm {name}` on a member other than {}",
@@ -122,19 +133,19 @@ pub fn asked_out(member: &roster::Member, roster: &Roster) -> Option<(String, St
 
 /// Returns the notice for a member that has equivocated: signed two different changes with the same
 /// sequence number.
-fn contradiction(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option<State> {
+fn equivocation_notice(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option<NoticeText> {
     let (node, seq) = twice.iter().find(|(node, _)| roster.is_current(node))?;
     let name = roster.name_of(node);
     let message = format!(
         "{name} signed two different changes as its change {seq}, which no unaltered agent does: its \
          host may be taken over, or was set back together with its memory"
     );
-    Some(State::new(message, format!("take it out: `peerage remove {name}`")))
+    Some(NoticeText::new(message, format!("take it out: `peerage remove {name}`")))
 }
 
 /// Returns the message and hint for a member whose name has a suffix because of a clash.
 pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
-    let holder = roster.holder_above(member)?;
+    let holder = roster.name_conflict_winner(member)?;
     Some((
         format!(
             "the name {} went to {} too, which was given it earlier",
@@ -146,20 +157,20 @@ pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, S
 }
 
 /// Returns the notice for this node not being allowed to admit others.
-fn held_back(me: &roster::Member, roster: &Roster) -> Option<State> {
+fn unaccepted_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeText> {
     let why = roster.why_unaccepted(me)?;
     let hint = format!("if it is to stay: `peerage members accept {}` on another member", me.name);
-    Some(State::new(format!("this node may not let others in: {why}"), hint))
+    Some(NoticeText::new(format!("this node may not let others in: {why}"), hint))
 }
 
 /// Returns the notice for a cluster so large that this node exchanges metadata with only some
 /// members.
-fn incomplete_vitals(others: usize, circle: usize) -> Option<State> {
+fn partial_metadata_notice(others: usize, circle: usize) -> Option<NoticeText> {
     (others > CIRCLE_MAX && circle < others).then(|| {
         let message = format!(
             "of {others} other members {circle} send this node their version, load and digest; who \
              is alive is known of all"
         );
-        State::new(message, "ask another node for the members that are not shown here")
+        NoticeText::new(message, "ask another node for the members that are not shown here")
     })
 }

@@ -9,7 +9,7 @@ use peerage_mesh::Mesh;
 use peerage_types::id::NodeId;
 
 use super::liveness::Datagrams;
-use super::vitals::Messages;
+use super::node_meta::NodeMetaTransport;
 use crate::replica::sync::Outbox;
 
 /// Sends replica pushes over the mesh.
@@ -41,7 +41,7 @@ impl Datagrams for MeshDatagrams {
 /// Sends node metadata over the mesh.
 pub(super) struct MeshMessages(pub(super) Mesh);
 
-impl Messages for MeshMessages {
+impl NodeMetaTransport for MeshMessages {
     fn send_message(&self, node: NodeId, message: Bytes) {
         self.0.send_message(node, StreamKind::Vitals, message);
     }

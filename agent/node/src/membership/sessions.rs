@@ -6,32 +6,32 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use peerage_base::repeats::Lines;
+use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_cluster::wire::{StreamCode, StreamKind};
-use peerage_crdt::sync::{CutAnswer, CutQuestion};
-use peerage_crdt::{Replica, Vector};
+use peerage_crdt::sync::{GcRequest, GcResponse};
+use peerage_crdt::{Replica, VersionVector};
 use peerage_mesh::Mesh;
 use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};
 use rand::seq::IteratorRandom;
 use tracing::{debug, info, warn};
 
-use super::keeping::ask_about_cut;
+use super::active_view::send_gc_request;
 use super::members::Members;
 use super::outbound::MeshOutbox;
 use crate::replica::ReplicaHandle;
 use crate::replica::receipts::Receipts;
-use crate::replica::sync::{SessionReport, SyncError, session, take_push};
+use crate::replica::sync::{SessionReport, SyncError, handle_push, run_session};
 
 /// Maximum number of members asked to confirm a GC watermark.
-const VOICES_MAX: usize = 15;
+const WATERMARK_VOTERS_MAX: usize = 15;
 
 /// Timeout for each confirmation.
-const VOICE_TIMEOUT: Duration = Duration::from_secs(5);
+const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of session retries while the sync limiter is busy. The digest exchange repairs
 /// whatever remains.
-const TURNS_MAX: usize = 8;
+const SESSION_RETRIES_MAX: usize = 8;
 
 /// Exchanges changes with other members.
 #[derive(Clone)]
@@ -41,9 +41,9 @@ pub struct Sessions {
     receipts: Arc<Receipts>,
     mesh: Mesh,
     /// Throttles log messages about members with a newer version.
-    newer: Arc<Lines<NodeId>>,
+    newer: Arc<KeyedLogThrottle<NodeId>>,
     /// Throttles log messages about members that claim unproven changes.
-    claiming: Arc<Lines<NodeId>>,
+    claiming: Arc<KeyedLogThrottle<NodeId>>,
 }
 
 impl Sessions {
@@ -102,9 +102,9 @@ impl Sessions {
         recv: RecvStream,
     ) -> Result<SessionReport, SyncError> {
         let mut outcome = self.run_once(peer, send, recv).await;
-        for _ in 0..TURNS_MAX {
+        for _ in 0..SESSION_RETRIES_MAX {
             if !matches!(outcome, Err(SyncError::Brought))
-                || !self.replica.until_turn_of(peer).await
+                || !self.replica.wait_for_sync_turn(peer).await
             {
                 break;
             }
@@ -123,18 +123,19 @@ impl Sessions {
         mut recv: RecvStream,
     ) -> Result<SessionReport, SyncError> {
         let sessions = self.clone();
-        let stands =
-            move |floor| async move { sessions.others_stand_on(floor, peer).await }.boxed();
+        let stands = move |watermark_id| {
+            async move { sessions.majority_confirms_watermark(watermark_id, peer).await }.boxed()
+        };
         let outcome = tokio::select! {
             biased;
-            () = self.mesh.holds_back(peer) => None,
-            outcome = session(peer, &mut send, &mut recv, &self.replica, &self.receipts, stands) => {
+            () = self.mesh.wait_for_black_hole(peer) => None,
+            outcome = run_session(peer, &mut send, &mut recv, &self.replica, &self.receipts, stands) => {
                 Some(outcome)
             }
         };
         let outcome = outcome.unwrap_or(Err(SyncError::Stalled));
         if outcome.as_ref().is_ok_and(|report| report.claims_more)
-            && let Some(repeated) = self.claiming.come(peer)
+            && let Some(repeated) = self.claiming.record(peer)
         {
             let name = self.members.roster().name_of(&peer);
             warn!(
@@ -145,7 +146,7 @@ impl Sessions {
         let code = match &outcome {
             Err(SyncError::Stalled) => StreamCode::TooSlow,
             Err(error) if error.is_of_a_newer_version() => {
-                if let Some(repeated) = self.newer.come(peer) {
+                if let Some(repeated) = self.newer.record(peer) {
                     let name = self.members.roster().name_of(&peer);
                     warn!("no session with {name}: {error}{repeated}");
                 }
@@ -161,25 +162,25 @@ impl Sessions {
 
     /// Whether a majority of the other members, including `peer`, confirms this GC watermark.
     /// Members that do not respond count against it.
-    async fn others_stand_on(&self, floor: u64, peer: NodeId) -> bool {
-        let question = CutQuestion::Stand(floor).encode();
+    async fn majority_confirms_watermark(&self, watermark_id: u64, peer: NodeId) -> bool {
+        let question = GcRequest::Stand(watermark_id).encode();
         let roster = self.members.roster();
         let others = roster.others(self.members.me).filter(|node| *node != peer);
-        let others: Vec<NodeId> = others.sample(&mut rand::rng(), VOICES_MAX);
+        let others: Vec<NodeId> = others.sample(&mut rand::rng(), WATERMARK_VOTERS_MAX);
         let asked = others.len();
         let answers = others.into_iter().map(|member| {
-            ask_about_cut((&self.members, &self.mesh), member, &question, VOICE_TIMEOUT)
+            send_gc_request((&self.members, &self.mesh), member, &question, VOTE_TIMEOUT)
         });
         let answers = join_all(answers).await.into_iter().flatten();
-        let answers: Vec<_> = answers.filter_map(|a| CutAnswer::decode(&a).ok()).collect();
-        let agreeing = answers.iter().filter(|answer| **answer == CutAnswer::Yes).count();
+        let answers: Vec<_> = answers.filter_map(|a| GcResponse::decode(&a).ok()).collect();
+        let agreeing = answers.iter().filter(|answer| **answer == GcResponse::Yes).count();
         1 + agreeing > asked - agreeing
     }
 
     /// Handles a pushed frame of changes or receipts.
-    pub(super) async fn take_push(&self, from: NodeId, frame: &[u8]) -> Result<(), SyncError> {
+    pub(super) async fn handle_push(&self, from: NodeId, frame: &[u8]) -> Result<(), SyncError> {
         let outbox = MeshOutbox(self.mesh.clone());
-        take_push(self.members.me, from, frame, &self.replica, &self.receipts, &outbox).await
+        handle_push(self.members.me, from, frame, &self.replica, &self.receipts, &outbox).await
     }
 
     /// Returns the digest of this node's durable state.
@@ -189,31 +190,31 @@ impl Sessions {
 
     /// Whether a local caller is waiting for receipts.
     pub(super) fn awaits_receipts(&self) -> bool {
-        self.receipts.are_awaited()
+        self.receipts.has_waiters()
     }
 
     /// Whether another member is known to have this node's digest.
-    pub(super) fn is_agreed(&self) -> bool {
-        self.receipts.knows_agreement(self.digest().as_bytes())
+    pub(super) fn has_peer_in_sync(&self) -> bool {
+        self.receipts.is_last_matching_digest(self.digest().as_bytes())
     }
 
     /// Returns whether the peer's digest equals ours. If the match is new, or receipts are awaited,
     /// it is recorded as the peer's receipt for all of this node's changes.
-    pub(super) async fn agrees(&self, peer: NodeId, theirs: &[u8]) -> bool {
+    pub(super) async fn compare_digest(&self, peer: NodeId, theirs: &[u8]) -> bool {
         if self.digest().as_bytes() != theirs {
             return false;
         }
-        if self.receipts.are_awaited() || !self.receipts.knows_agreement(theirs) {
+        if self.receipts.has_waiters() || !self.receipts.is_last_matching_digest(theirs) {
             let held = |replica: &Replica| {
                 let vector = replica.durable_vector().clone();
-                (replica.digest(), vector, replica.shared_floor())
+                (replica.digest(), vector, replica.shared_gc_watermark())
             };
             // An error means that this node is stopping.
-            if let Ok((ours, vector, floor)) = self.replica.read(held).await
+            if let Ok((ours, vector, watermark_id)) = self.replica.read(held).await
                 && ours.as_bytes() == theirs
             {
-                self.receipts.note_vector(peer, &vector, &floor);
-                self.receipts.note_agreement(theirs);
+                self.receipts.record_vector(peer, &vector, &watermark_id);
+                self.receipts.record_matching_digest(theirs);
             }
         }
         true
@@ -221,7 +222,7 @@ impl Sessions {
 
     /// Returns the version vector of all changes known to be stored on another node, since this
     /// agent started.
-    pub fn seen_elsewhere(&self) -> Vector {
+    pub fn seen_elsewhere(&self) -> VersionVector {
         self.receipts.seen_elsewhere()
     }
 }

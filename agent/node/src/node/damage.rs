@@ -12,48 +12,48 @@ use std::time::{Duration, Instant};
 
 use peerage_cluster::roster::{NodeName, Roster, datacenter_path, member_path};
 use peerage_crdt::{
-    Actor, Commit, Edit, Holdings, Limits, Outputs, Path as DocumentPath, Replica, SignedChange,
-    Vector,
+    Actor, Commit, Edit, Limits, Outputs, Path as DocumentPath, Replica, ReplicaSnapshot,
+    SignedChange, VersionVector,
 };
 use peerage_host::links::META_LINKS;
-use peerage_store::testing::{Placed, records};
-use peerage_store::{Folder, Home, Label, StoreError, Write};
+use peerage_store::testing::{RecordLayout, records};
+use peerage_store::{DataDir, Folder, Label, StoreError, Write};
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
 use peerage_types::time::Now;
 use serde_json::json;
 
-use super::disk::{META_DATACENTER, META_NOTICE, META_PAST, META_TWIN};
-use super::mending::{META_BOOT, META_PORT, mend};
-use super::notice::{LEFT_HINT, Notice, TWIN_HINT};
-use super::renewal::reset_stopped;
-use crate::admission::past::Past;
+use super::disk::{META_DATACENTER, META_DUPLICATE_IDENTITY, META_NOTICE, META_PAST};
+use super::notice::{DUPLICATE_IDENTITY_HINT, LEFT_HINT, Notice};
+use super::repair::{META_BOOT, META_PORT, repair};
+use super::reset_identity::reset_stopped;
+use crate::admission::last_membership::LastMembership;
 
 const SOUTH: DataCenterId = DataCenterId([0x53; 16]);
 const WALL_MS: u64 = 1_790_000_000_000;
 
 /// The membership state of the node under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum NodeRole {
     Member,
     /// A member that is inactive because another host has its key.
-    Twin,
+    Duplicate,
     Left,
 }
 
-const STANDINGS: [Standing; 3] = [Standing::Member, Standing::Twin, Standing::Left];
+const ROLES: [NodeRole; 3] = [NodeRole::Member, NodeRole::Duplicate, NodeRole::Left];
 
 /// The data directory of a stopped or killed node.
-struct Lab {
+struct DamageFixture {
     dir: tempfile::TempDir,
-    standing: Standing,
+    standing: NodeRole,
     node: NodeId,
     /// The other member.
     peer: Replica,
     /// The number of live changes in the directory.
     changes: usize,
     /// Whether the key of the duplicate-identity record is still readable in the damaged journal.
-    stays_apart: bool,
+    stays_inactive: bool,
 }
 
 fn now() -> Now {
@@ -64,12 +64,12 @@ fn name(text: &str) -> NodeName {
     text.parse().unwrap()
 }
 
-fn block<T>(future: impl Future<Output = T>) -> T {
+fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-impl Lab {
-    fn new(standing: Standing, is_closed: bool) -> Self {
+impl DamageFixture {
+    fn new(standing: NodeRole, is_closed: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let home = open(dir.path()).unwrap();
         let (node, key, store) = (home.key.node_id(), home.key.clone(), home.store.clone());
@@ -77,17 +77,21 @@ impl Lab {
         let north = DataCenterId::founded(&node, WALL_MS);
         let mut own = Replica::new(north, key, Limits::default());
         let mut peer = Replica::new(north, Keypair::from_seed([2; 32]), Limits::default());
-        block(async {
+        block_on(async {
             let boot = Write::Meta { name: META_BOOT, value: 7u64.to_be_bytes().to_vec() };
             let port = Write::Meta { name: META_PORT, value: 4711u16.to_be_bytes().to_vec() };
             store.commit(vec![boot, port]).await.unwrap();
             store.label(label(None)).await.unwrap();
-            let past = Past { datacenter: SOUTH, how: "left South: root".into(), evidence: vec![] };
+            let past = LastMembership {
+                datacenter: SOUTH,
+                how: "left South: root".into(),
+                evidence: vec![],
+            };
             let value = past.encode();
             store.commit(vec![Write::Meta { name: META_PAST, value }]).await.unwrap();
 
             let mut outputs =
-                write(&mut own, &datacenter_path(), Roster::founding("North", WALL_MS));
+                write(&mut own, &datacenter_path(), Roster::create_cluster_edit("North", WALL_MS));
             for (id, name, port) in [(node, "pve-1", 4711), (peer.node_id(), "pve-2", 4712)] {
                 let address = format!("192.0.2.1:{port}").parse().unwrap();
                 let roster = Roster::of(&own);
@@ -112,21 +116,24 @@ impl Lab {
                 commit(&store, &outputs.commit).await;
                 own.committed(&outputs.commit);
             }
-            meet(&mut own, &mut peer);
+            sync_pair(&mut own, &mut peer);
             let outputs = write(&mut peer, &"network/br0".parse().unwrap(), setting(9));
             peer.committed(&outputs.commit);
             let news = absorb(&mut own, &peer);
             commit(&store, &news).await;
             own.committed(&news);
             match standing {
-                Standing::Member => {}
-                Standing::Twin => store.commit(vec![twin().write(META_TWIN)]).await.unwrap(),
-                Standing::Left => {
-                    let leaving = Roster::leaving(WALL_MS);
+                NodeRole::Member => {}
+                NodeRole::Duplicate => store
+                    .commit(vec![duplicate_notice().to_write(META_DUPLICATE_IDENTITY)])
+                    .await
+                    .unwrap(),
+                NodeRole::Left => {
+                    let leaving = Roster::leave_edit(WALL_MS);
                     let outputs = write(&mut own, &member_path(&node), leaving);
                     commit(&store, &outputs.commit).await;
                     own.committed(&outputs.commit);
-                    let past = Past::of(&own, &node, "left North: root".into());
+                    let past = LastMembership::of(&own, &node, "left North: root".into());
                     let notice = Notice {
                         message: "root took this node out of North".into(),
                         hint: LEFT_HINT.into(),
@@ -134,7 +141,7 @@ impl Lab {
                     };
                     let writes = vec![
                         Write::MetaDelete { name: META_DATACENTER },
-                        notice.write(META_NOTICE),
+                        notice.to_write(META_NOTICE),
                         Write::Meta { name: META_PAST, value: past.encode() },
                     ];
                     store.commit(writes).await.unwrap();
@@ -148,8 +155,8 @@ impl Lab {
         });
         let changes = own.changes().count();
         drop(store);
-        end(home);
-        Self { dir, standing, node, peer, changes, stays_apart: false }
+        kill(home);
+        Self { dir, standing, node, peer, changes, stays_inactive: false }
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -162,48 +169,48 @@ impl Lab {
 
     /// Starts on the damaged directory and checks all invariants. Returns whether startup
     /// succeeded.
-    fn survives(&self, what: &str) -> bool {
+    fn check_startup(&self, what: &str) -> bool {
         let damaged = fs::read(self.file("journal")).ok();
-        let (mut home, told) = match start(self.dir.path()) {
+        let (mut home, messages) = match start(self.dir.path()) {
             Ok(started) => started,
             Err(error) => {
-                self.is_whole_after_the_words(&error, damaged, what);
+                self.assert_recovery_works(&error, damaged, what);
                 return false;
             }
         };
         assert_eq!(home.key.node_id(), self.node, "{what}: another node");
-        self.stands_as_before(&home, what);
+        self.assert_role_unchanged(&home, what);
         let image = home.image.clone();
-        if self.standing != Standing::Left {
-            self.heals(&mut home, what);
+        if self.standing != NodeRole::Left {
+            self.assert_sync_heals(&mut home, what);
         }
         // A second start must not report damage that the first one repaired.
-        block(home.store.close());
-        end(home);
+        block_on(home.store.close());
+        kill(home);
         let (home, again) = start(self.dir.path()).unwrap_or_else(|e| panic!("{what}: {e}"));
-        assert_eq!(again, Vec::<String>::new(), "{what}, reported before: {told:?}");
+        assert_eq!(again, Vec::<String>::new(), "{what}, reported before: {messages:?}");
         assert!(home.image.damage.is_none() && !home.is_behind, "{what}: {:?}", home.image.damage);
         assert_eq!(home.image.meta, image.meta, "{what}");
-        self.stands_as_before(&home, what);
-        block(home.store.close());
-        end(home);
+        self.assert_role_unchanged(&home, what);
+        block_on(home.store.close());
+        kill(home);
         true
     }
 
-    fn stands_as_before(&self, home: &Home, what: &str) {
+    fn assert_role_unchanged(&self, home: &DataDir, what: &str) {
         let meta = &home.image.meta;
         let datacenter = meta.get(META_DATACENTER).map(Vec::as_slice);
         match self.standing {
-            Standing::Member | Standing::Twin => {
+            NodeRole::Member | NodeRole::Duplicate => {
                 assert_eq!(
                     datacenter,
                     Some(&self.peer.datacenter().0[..]),
                     "{what}: it left by itself"
                 );
-                let is_apart = Notice::read(&home.image, META_TWIN).is_some();
-                assert!(is_apart || !self.stays_apart, "{what}: it takes part as a copy");
+                let is_apart = Notice::read(&home.image, META_DUPLICATE_IDENTITY).is_some();
+                assert!(is_apart || !self.stays_inactive, "{what}: it takes part as a copy");
             }
-            Standing::Left => {
+            NodeRole::Left => {
                 assert_eq!(datacenter, None, "{what}: it came back by itself");
                 assert!(meta.contains_key(META_NOTICE), "{what}: it might join by itself");
                 assert!(Notice::read(&home.image, META_NOTICE).is_some(), "{what}");
@@ -215,8 +222,8 @@ impl Lab {
 
     /// Asserts that a sync with the other member restores the lost changes, and that the other
     /// member loses nothing.
-    fn heals(&self, home: &mut Home, what: &str) {
-        let seen = Vector::from(home.image.seen.clone());
+    fn assert_sync_heals(&self, home: &mut DataDir, what: &str) {
+        let seen = VersionVector::from(home.image.seen.clone());
         let changes = home.image.changes.iter();
         let changes = changes.map(|bytes| SignedChange::verify(bytes.clone()).unwrap());
         let (key, limits) = (home.key.clone(), Limits::default());
@@ -230,7 +237,7 @@ impl Lab {
             now(),
         );
         let mut peer = copy_of(&self.peer);
-        block(async {
+        block_on(async {
             let news = absorb(&mut own, &peer);
             commit(&home.store, &news).await;
             own.committed(&news);
@@ -245,30 +252,34 @@ impl Lab {
 
     /// Asserts that the error explains the recovery, and that following it gives a new node with
     /// the old data archived.
-    fn is_whole_after_the_words(&self, error: &StoreError, damaged: Option<Vec<u8>>, what: &str) {
-        assert!(error.needs_somebody(), "{what}: {error}");
-        let words = error.to_string();
-        assert!(words.contains("reset --identity --data-dir"), "{what}: {words}");
-        assert!(words.contains("from a backup"), "{what}: {words}");
+    fn assert_recovery_works(&self, error: &StoreError, damaged: Option<Vec<u8>>, what: &str) {
+        assert!(error.needs_operator(), "{what}: {error}");
+        let error_text = error.to_string();
+        assert!(error_text.contains("reset --identity --data-dir"), "{what}: {error_text}");
+        assert!(error_text.contains("from a backup"), "{what}: {error_text}");
         let renewed =
-            block(reset_stopped(self.dir.path())).unwrap_or_else(|e| panic!("{what}: {e}"));
+            block_on(reset_stopped(self.dir.path())).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_ne!(renewed.is, self.node, "{what}");
         let backup = renewed.backup.unwrap_or_else(|| panic!("{what}: no backup"));
         if let Some(damaged) = damaged {
             assert!(fs::read(backup.join("journal")).unwrap() == damaged, "{what}");
         }
-        let (home, told) = start(self.dir.path()).unwrap_or_else(|e| panic!("{what}: {e}"));
-        assert_eq!((home.key.node_id(), told), (renewed.is, vec![]), "{what}");
+        let (home, messages) = start(self.dir.path()).unwrap_or_else(|e| panic!("{what}: {e}"));
+        assert_eq!((home.key.node_id(), messages), (renewed.is, vec![]), "{what}");
         assert!(!home.image.meta.contains_key(META_DATACENTER), "{what}");
-        end(home);
+        kill(home);
     }
 }
 
-fn twin() -> Notice {
-    Notice { message: "pve-2 refuses this node".into(), hint: TWIN_HINT.into(), removed: false }
+fn duplicate_notice() -> Notice {
+    Notice {
+        message: "pve-2 refuses this node".into(),
+        hint: DUPLICATE_IDENTITY_HINT.into(),
+        removed: false,
+    }
 }
 
-fn open(dir: &Path) -> Result<Home, StoreError> {
+fn open(dir: &Path) -> Result<DataDir, StoreError> {
     // The previous owner may still be releasing the directory lock.
     let bound = Instant::now() + Duration::from_secs(20);
     let folder = loop {
@@ -277,23 +288,23 @@ fn open(dir: &Path) -> Result<Home, StoreError> {
             opened => break opened.unwrap(),
         }
     };
-    Home::open(Arc::new(folder))
+    DataDir::open(Arc::new(folder))
 }
 
 /// Runs the storage part of agent startup.
-fn start(dir: &Path) -> Result<(Home, Vec<String>), StoreError> {
+fn start(dir: &Path) -> Result<(DataDir, Vec<String>), StoreError> {
     let mut home = open(dir)?;
-    match block(mend(&mut home, Some(name("pve-1")), now())) {
-        Ok(told) => Ok((home, told)),
+    match block_on(repair(&mut home, Some(name("pve-1")), now())) {
+        Ok(messages) => Ok((home, messages)),
         Err(error) => {
-            end(home);
+            kill(home);
             Err(error)
         }
     }
 }
 
 /// Drops the store without closing it, as a kill does.
-fn end(home: Home) {
+fn kill(home: DataDir) {
     let folder = home.path().to_owned();
     drop(home);
     // The store's thread holds the lock until it has seen that all handles are gone.
@@ -331,7 +342,7 @@ fn absorb(into: &mut Replica, from: &Replica) -> Commit {
     outputs.commit
 }
 
-fn meet(one: &mut Replica, other: &mut Replica) {
+fn sync_pair(one: &mut Replica, other: &mut Replica) {
     let news = absorb(one, other);
     one.committed(&news);
     let news = absorb(other, one);
@@ -339,14 +350,22 @@ fn meet(one: &mut Replica, other: &mut Replica) {
 }
 
 fn copy_of(replica: &Replica) -> Replica {
-    let Holdings { changes, vector, floor, .. } = replica.holdings();
+    let ReplicaSnapshot { changes, vector, floor: gc_watermark, .. } = replica.snapshot();
     let key = Keypair::from_seed([2; 32]);
-    Replica::load(replica.datacenter(), key, Limits::default(), changes, vector, floor, now())
+    Replica::load(
+        replica.datacenter(),
+        key,
+        Limits::default(),
+        changes,
+        vector,
+        gc_watermark,
+        now(),
+    )
 }
 
 // Kinds of damage.
 
-type Damage = (&'static str, fn(&mut Vec<u8>, &Placed));
+type Damage = (&'static str, fn(&mut Vec<u8>, &RecordLayout));
 
 /// The kinds of corruption applied to each record.
 const DAMAGES: [Damage; 14] = [
@@ -375,9 +394,9 @@ fn flip(bytes: &mut [u8], at: usize) {
 
 /// Applies every kind of damage to every record. For example, a flipped bit in the `datacenter`
 /// record must not take the node out of its cluster.
-fn every_damage_at_every_record(standing: Standing) {
+fn check_all_record_damage(standing: NodeRole) {
     for is_closed in [true, false] {
-        let whole = Lab::new(standing, is_closed);
+        let whole = DamageFixture::new(standing, is_closed);
         let journal = whole.read("journal");
         let records = records(&journal);
         assert!(records.len() > 8, "{records:?}");
@@ -387,10 +406,10 @@ fn every_damage_at_every_record(standing: Standing) {
                 let mut lab = whole.copy();
                 let mut bytes = journal.clone();
                 damage(&mut bytes, placed);
-                lab.stays_apart = names_twin(&bytes, &journal, &records);
+                lab.stays_inactive = has_duplicate_record(&bytes, &journal, &records);
                 fs::write(lab.file("journal"), &bytes).unwrap();
                 let what = format!("{standing:?}, closed: {is_closed}; {}: {what}", placed.about);
-                match catch_unwind(AssertUnwindSafe(|| lab.survives(&what))) {
+                match catch_unwind(AssertUnwindSafe(|| lab.check_startup(&what))) {
                     Ok(is_up) => came_up += usize::from(is_up),
                     Err(_) => broken.push(what),
                 }
@@ -406,36 +425,37 @@ fn every_damage_at_every_record(standing: Standing) {
 /// Whether the duplicate-identity record is still identifiable in a damaged journal. It is not if
 /// its header is unreadable, or if the damage is at the end and may be a torn commit. The other
 /// members then detect the clone again.
-fn names_twin(damaged: &[u8], whole: &[u8], records: &[Placed]) -> bool {
-    let twin = records.iter().find(|placed| placed.about == format!("Meta({META_TWIN:?})"));
-    twin.is_some_and(|Placed { at, .. }| {
+fn has_duplicate_record(damaged: &[u8], whole: &[u8], records: &[RecordLayout]) -> bool {
+    let duplicate_record =
+        records.iter().find(|placed| placed.about == format!("Meta({META_DUPLICATE_IDENTITY:?})"));
+    duplicate_record.is_some_and(|RecordLayout { at, .. }| {
         let same = |part: Range<usize>| damaged.get(part.clone()) == whole.get(part);
         same(at[0]..at[2]) && (same(at[2]..at[3]) || whole.len() > at[3])
     })
 }
 
 #[test]
-fn every_damage_at_every_record_of_a_member_heals_or_is_told_with_what_to_do() {
-    every_damage_at_every_record(Standing::Member);
+fn member_repairs_or_reports_record_damage() {
+    check_all_record_damage(NodeRole::Member);
 }
 
 #[test]
-fn every_damage_at_every_record_of_a_copy_leaves_it_apart_or_is_told_with_what_to_do() {
-    every_damage_at_every_record(Standing::Twin);
+fn duplicate_stays_inactive_after_record_damage() {
+    check_all_record_damage(NodeRole::Duplicate);
 }
 
 #[test]
-fn every_damage_at_every_record_of_one_that_left_keeps_it_out_or_is_told_with_what_to_do() {
-    every_damage_at_every_record(Standing::Left);
+fn ex_member_stays_out_after_record_damage() {
+    check_all_record_damage(NodeRole::Left);
 }
 
 /// A lost or corrupt `node.key` must not give the host a new identity, with which it would
 /// acknowledge writes that no other node accepts.
 #[test]
-fn every_damage_at_every_file_is_healed_or_told_by_the_files_name() {
-    let other = Lab::new(Standing::Member, true);
-    for standing in STANDINGS {
-        let whole = Lab::new(standing, true);
+fn file_damage_is_repaired_or_reported_by_name() {
+    let other = DamageFixture::new(NodeRole::Member, true);
+    for standing in ROLES {
+        let whole = DamageFixture::new(standing, true);
         for file in ["node.key", "journal", "node.about"] {
             let bytes = whole.read(file);
             let half = bytes.len() / 2;
@@ -461,23 +481,23 @@ fn every_damage_at_every_file_is_healed_or_told_by_the_files_name() {
                     None => fs::remove_file(lab.file(file)).unwrap(),
                 }
                 let what = format!("{standing:?}; {file}: {what}");
-                let words = start(lab.dir.path()).map(|(home, _)| {
+                let error_text = start(lab.dir.path()).map(|(home, _)| {
                     assert_eq!(home.key.node_id(), lab.node, "{what}: another node");
-                    end(home);
+                    kill(home);
                 });
-                if let Err(error) = words {
-                    let words = error.to_string();
-                    assert!(words.contains(file), "{what}: {words}");
-                    assert!(words.contains("pve-1"), "{what}: {words}");
-                    assert_ne!(file, "node.about", "{what}: {words}");
+                if let Err(error) = error_text {
+                    let error_text = error.to_string();
+                    assert!(error_text.contains(file), "{what}: {error_text}");
+                    assert!(error_text.contains("pve-1"), "{what}: {error_text}");
+                    assert_ne!(file, "node.about", "{what}: {error_text}");
                 }
-                lab.survives(&what);
+                lab.check_startup(&what);
             }
         }
     }
 }
 
-impl Lab {
+impl DamageFixture {
     fn copy(&self) -> Self {
         let dir = tempfile::tempdir().unwrap();
         copy_all(self.dir.path(), dir.path());
@@ -500,102 +520,103 @@ fn copy_all(from: &Path, to: &Path) {
 
 /// The error names the missing file, the directory's owner and the remedy.
 #[test]
-fn a_journal_without_its_key_says_whose_it_is() {
+fn missing_key_error_names_the_owner() {
     for with_about in [true, false] {
-        let lab = Lab::new(Standing::Member, true);
+        let lab = DamageFixture::new(NodeRole::Member, true);
         fs::remove_file(lab.file("node.key")).unwrap();
         if !with_about {
             fs::remove_file(lab.file("node.about")).unwrap();
         }
-        let words = start(lab.dir.path()).unwrap_err().to_string();
+        let error_text = start(lab.dir.path()).unwrap_err().to_string();
         let of = format!(
             "pve-1 ({}), a member of the Data Center North ({})",
             lab.node.short(),
             lab.peer.datacenter().short()
         );
         for part in ["node.key is missing", &of, "Bring node.key back", "join --replace"] {
-            assert!(words.contains(part), "{part:?}: {words}");
+            assert!(error_text.contains(part), "{part:?}: {error_text}");
         }
     }
 }
 
 #[test]
-fn a_new_folder_whose_first_commit_was_cut_is_told_from_a_journal_that_lost_nearly_all() {
-    let lab = Lab::new(Standing::Member, false);
+fn torn_first_commit_differs_from_a_lost_journal() {
+    let lab = DamageFixture::new(NodeRole::Member, false);
     let journal = lab.read("journal");
     let first = records(&journal)[2].at;
     // The journal holds its owner, a mark, and a part of the first commit.
     fs::write(lab.file("journal"), &journal[..first[1]]).unwrap();
-    let words = start(lab.dir.path()).unwrap_err().to_string();
-    assert!(words.contains("lost") && words.contains("North"), "{words}");
+    let error_text = start(lab.dir.path()).unwrap_err().to_string();
+    assert!(error_text.contains("lost") && error_text.contains("North"), "{error_text}");
     // Without the label there is no evidence that the journal was ever longer.
     fs::remove_file(lab.file("node.about")).unwrap();
-    let (home, told) = start(lab.dir.path()).unwrap();
-    assert!(home.image.meta.is_empty() && told.is_empty() && home.key.node_id() == lab.node);
-    end(home);
+    let (home, messages) = start(lab.dir.path()).unwrap();
+    assert!(home.image.meta.is_empty() && messages.is_empty() && home.key.node_id() == lab.node);
+    kill(home);
 }
 
 /// After a crash while creating a directory or a new identity, the directory has either the old key
 /// or the new one.
 #[test]
-fn a_change_of_the_key_that_was_cut_off_is_finished_or_was_never_begun() {
-    let lab = Lab::new(Standing::Left, true);
+fn key_change_is_atomic() {
+    let lab = DamageFixture::new(NodeRole::Left, true);
     let key = lab.read("node.key");
-    let renewed = block(reset_stopped(lab.dir.path())).unwrap();
+    let renewed = block_on(reset_stopped(lab.dir.path())).unwrap();
     let new_key = lab.read("node.key");
     // The journal already belongs to the new identity, but the key has not been renamed yet.
     fs::write(lab.file("node.key"), &key).unwrap();
     fs::write(lab.file("node.key.new"), &new_key).unwrap();
     let (home, _) = start(lab.dir.path()).unwrap();
     assert_eq!(home.key.node_id(), renewed.is);
-    end(home);
+    kill(home);
     assert_eq!(lab.read("node.key.old-2"), key);
     // A key in `node.key.new` that the journal has not taken over yet.
     fs::write(lab.file("node.key.new"), &key).unwrap();
     let (home, _) = start(lab.dir.path()).unwrap();
     assert_eq!(home.key.node_id(), renewed.is);
     assert!(!lab.file("node.key.new").exists(), "no key is left that is nobody's");
-    end(home);
+    kill(home);
 }
 
 /// A single node has no other member from which to recover a lost change.
 #[test]
-fn one_that_is_alone_says_again_what_only_it_had_said() {
+fn single_node_rewrites_its_lost_records() {
     let dir = tempfile::tempdir().unwrap();
     let home = open(dir.path()).unwrap();
     let node = home.key.node_id();
     let north = DataCenterId::founded(&node, WALL_MS);
     let mut own = Replica::new(north, home.key.clone(), Limits::default());
-    let mut outputs = write(&mut own, &datacenter_path(), Roster::founding("North", WALL_MS));
+    let mut outputs =
+        write(&mut own, &datacenter_path(), Roster::create_cluster_edit("North", WALL_MS));
     let admission = Roster::default().admission(&node, &name("pve-1"), &[], None, WALL_MS);
     outputs.extend(write(&mut own, &member_path(&node), admission));
     let mut writes =
         vec![Write::ClearReplica, Write::Meta { name: META_DATACENTER, value: north.0.to_vec() }];
     writes.extend(outputs.commit.ops.iter().cloned().map(Write::Replica));
     let datacenter = Some((north, "North".into()));
-    block(async {
+    block_on(async {
         home.store.commit(writes).await.unwrap();
         home.store.label(Label { name: "pve-1".into(), boot: 1, datacenter }).await.unwrap();
         home.store.close().await;
     });
-    end(home);
+    kill(home);
     let journal = fs::read(dir.path().join("journal")).unwrap();
     let changes = records(&journal).into_iter().filter(|placed| placed.about.starts_with("Put"));
     for placed in changes {
         let mut bytes = journal.clone();
         flip(&mut bytes, placed.at[3] - 1);
         fs::write(dir.path().join("journal"), bytes).unwrap();
-        let (home, told) = start(dir.path()).unwrap();
-        assert!(!told.is_empty());
-        let seen = Vector::from(home.image.seen.clone());
+        let (home, messages) = start(dir.path()).unwrap();
+        assert!(!messages.is_empty());
+        let seen = VersionVector::from(home.image.seen.clone());
         let changes = home.image.changes.iter().map(|b| SignedChange::verify(b.clone()).unwrap());
-        let (key, floor) = (home.key.clone(), home.image.floor.clone());
-        let own = Replica::load(north, key, Limits::default(), changes, seen, floor, now());
+        let (key, gc_watermark) = (home.key.clone(), home.image.floor.clone());
+        let own = Replica::load(north, key, Limits::default(), changes, seen, gc_watermark, now());
         let roster = Roster::of(&own);
         assert_eq!(roster.datacenter_name, "North");
         assert_eq!(roster.name_of(&node), "pve-1");
         assert!(roster.is_current(&node));
-        block(home.store.close());
-        end(home);
+        block_on(home.store.close());
+        kill(home);
     }
 }

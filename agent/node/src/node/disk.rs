@@ -4,9 +4,9 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
-use peerage_crdt::{Commit, Limits, Replica, SignedChange, Tally, Vector};
+use peerage_crdt::{Commit, Limits, Replica, SignedChange, SignedHead, VersionVector};
 use peerage_host::clock::Clock;
-use peerage_store::{Image, Store, StoreError, Write};
+use peerage_store::{RecoveredState, Store, StoreError, Write};
 use peerage_types::id::DataCenterId;
 use peerage_types::identity::Keypair;
 use tracing::error;
@@ -17,7 +17,7 @@ use crate::replica::Disk;
 /// Store metadata keys.
 pub(super) const META_DATACENTER: &str = "datacenter";
 pub(super) const META_NOTICE: &str = "notice";
-pub(super) const META_TWIN: &str = "twin";
+pub(super) const META_DUPLICATE_IDENTITY: &str = "twin";
 pub(super) const META_PAST: &str = "past";
 
 /// Metadata key for the message about who restored this node's identity from a backup. Kept until
@@ -27,7 +27,7 @@ pub(super) const META_RESTORED: &str = "restored";
 /// Number of changes from which a second thread decodes half of them. It takes no more than half,
 /// because each thread allocates from its own arena and only the first can reuse the memory that
 /// the image frees.
-const SHARED_FROM: usize = 1024;
+const PARALLEL_LOAD_MIN: usize = 1024;
 
 /// Adapts the store to the replica's [`Disk`] trait.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ impl Disk for StoreDisk {
 
     async fn reload(&self) -> Result<Replica, Arc<str>> {
         let image = self.store.load().await.map_err(|error| Arc::from(error.to_string()))?;
-        Ok(loaded(self.datacenter, self.clone(), image))
+        Ok(load_replica(self.datacenter, self.clone(), image))
     }
 }
 
@@ -78,24 +78,36 @@ impl Node {
 
 /// Loads the replica from an image. Undecodable changes are skipped, and are recovered from other
 /// members later.
-pub(super) fn loaded(datacenter: DataCenterId, disk: StoreDisk, image: Image) -> Replica {
+pub(super) fn load_replica(
+    datacenter: DataCenterId,
+    disk: StoreDisk,
+    image: RecoveredState,
+) -> Replica {
     let now = disk.clock.now();
-    let (seen, floor) = (Vector::from(image.seen), image.floor);
-    let tallies = image.tallies.iter().filter_map(|bytes| Tally::decode(bytes).ok());
-    let tallies: Vec<Tally> = tallies.collect();
+    let (seen, gc_watermark) = (VersionVector::from(image.seen), image.floor);
+    let tallies = image.tallies.iter().filter_map(|bytes| SignedHead::decode(bytes).ok());
+    let tallies: Vec<SignedHead> = tallies.collect();
     let mut first = image.changes;
-    let is_shared = first.len() >= SHARED_FROM && !disk.clock.is_simulated();
+    let is_shared = first.len() >= PARALLEL_LOAD_MIN && !disk.clock.is_simulated();
     let second = first.split_off(first.len() / if is_shared { 2 } else { 1 });
-    let helper = is_shared.then(|| thread::spawn(|| Vec::from_iter(read(second))));
+    let helper = is_shared.then(|| thread::spawn(|| Vec::from_iter(decode_changes(second))));
     let second =
         helper.into_iter().flat_map(|it| it.join().unwrap_or_else(|why| resume_unwind(why)));
-    Replica::load(datacenter, disk.key, disk.limits, read(first).chain(second), seen, floor, now)
-        .with_tallies(tallies)
+    Replica::load(
+        datacenter,
+        disk.key,
+        disk.limits,
+        decode_changes(first).chain(second),
+        seen,
+        gc_watermark,
+        now,
+    )
+    .with_signed_heads(tallies)
 }
 
-fn read(changes: Vec<Arc<[u8]>>) -> impl Iterator<Item = SignedChange> {
+fn decode_changes(changes: Vec<Arc<[u8]>>) -> impl Iterator<Item = SignedChange> {
     changes.into_iter().filter_map(|bytes| {
-        SignedChange::trust(bytes)
+        SignedChange::decode_trusted(bytes)
             .inspect_err(|error| error!(%error, "a stored change cannot be decoded"))
             .ok()
     })

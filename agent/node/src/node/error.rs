@@ -1,7 +1,7 @@
 //! Errors of the transitions between standalone and member.
 
-use peerage_cluster::departure::Loss;
 use peerage_cluster::invitation::TokenError;
+use peerage_cluster::leave_check::Loss;
 use peerage_cluster::roster::NameError;
 use peerage_crdt::WriteError;
 use peerage_store::StoreError;
@@ -31,8 +31,10 @@ pub enum NodeError {
     Twin(String),
     /// The node is still a member. With a new key it would silently become an unknown node to the
     /// others.
-    #[error("this node is a member of {name}: with another identity the other nodes would not \
-         recognize it")]
+    #[error(
+        "this node is a member of {name}: with another identity the other nodes would not \
+         recognize it"
+    )]
     StillMember {
         /// The Data Center's name.
         name: String,
@@ -77,7 +79,7 @@ pub enum NodeError {
     Join(#[from] JoinError),
     /// The node could not reconnect to any of the seeds.
     #[error(transparent)]
-    Meet(#[from] MeetError),
+    Meet(#[from] ReconnectError),
     /// A write was refused.
     #[error(transparent)]
     Write(#[from] WriteFailure),
@@ -97,9 +99,11 @@ pub enum NodeError {
 
 /// Why this node could not reconnect to any seed. The node is unchanged.
 #[derive(Debug, thiserror::Error)]
-pub enum MeetError {
+pub enum ReconnectError {
     /// The Join Information names only the node itself.
-    #[error("this Join Information was made on this very node, and names no other node to reconnect to")]
+    #[error(
+        "this Join Information was made on this very node, and names no other node to reconnect to"
+    )]
     OnlyItself,
     /// No seed answers.
     #[error("no seed of the Join Information can be reached: {}", .0.join("; "))]

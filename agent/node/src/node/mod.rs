@@ -4,22 +4,22 @@
 //! Creating, joining, leaving and removal are serialized here. Each is a single commit on disk, so
 //! after a crash the node is either standalone or a member.
 
-mod aside;
+mod archive;
 #[cfg(test)]
 mod damage;
+mod deps;
 mod disk;
-mod entering;
 mod error;
-mod leaving;
-mod meeting;
-mod mending;
+mod join;
+mod leave;
 mod notice;
 mod own_name;
-mod parts;
-mod renewal;
-mod restoring;
-mod returning;
-mod running;
+mod reconnect;
+mod repair;
+mod reset_identity;
+mod restore;
+mod restore_identity;
+mod run;
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use peerage_cluster::roster::NodeName;
 use peerage_cluster::wire::CloseCode;
 use peerage_crdt::{Limits, SignedChange};
 use peerage_mesh::Mesh;
-use peerage_store::{Image, StoreError};
+use peerage_store::{RecoveredState, StoreError};
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
@@ -36,48 +36,48 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-use crate::admission::past::Past;
-use crate::admission::steps::Steps;
-use crate::feed::{Feed, Happening};
-use crate::membership::{End, Membership};
+use crate::admission::last_membership::LastMembership;
+use crate::admission::steps::JoinProgress;
+use crate::feed::{Feed, FeedEvent};
+use crate::membership::{Membership, MembershipEnd};
 use crate::notices::Notices;
 
-pub use entering::CheckJoin;
-pub use error::{MeetError, NodeError};
-pub use leaving::Farewell;
-pub use meeting::Meeting;
-pub use mending::{META_BOOT, META_PORT, mend};
-pub use notice::{Notice, TWIN_HINT};
+pub use deps::NodeDeps;
+pub use error::{NodeError, ReconnectError};
+pub use join::CheckJoin;
+pub use leave::LeaveOutcome;
+pub use notice::{DUPLICATE_IDENTITY_HINT, Notice};
 pub use own_name::{NAMELESS_HINT, OwnName};
-pub use parts::NodeParts;
-pub use renewal::{KeyPlace, Renewed, reset_stopped};
-pub use restoring::Refounded;
-pub use returning::{Returned, return_stopped};
+pub use reconnect::SeedReconnectResult;
+pub use repair::{META_BOOT, META_PORT, repair};
+pub use reset_identity::{IdentityResetOutcome, KeyLocation, reset_stopped};
+pub use restore::RestoredCluster;
+pub use restore_identity::{IdentityRestore, restore_identity_offline};
 
-use aside::Turn;
-use disk::{META_DATACENTER, META_NOTICE, META_PAST, META_TWIN, loaded};
-use running::follow_ends;
+use archive::TransitionState;
+use disk::{META_DATACENTER, META_DUPLICATE_IDENTITY, META_NOTICE, META_PAST, load_replica};
+use run::handle_membership_ends;
 
 /// This node, either standalone or a cluster member.
 pub struct Node {
-    parts: NodeParts,
+    parts: NodeDeps,
     limits: Limits,
     /// A random id for this boot of the agent.
     instance: u64,
     changes: Feed<SignedChange>,
-    happenings: Feed<Happening>,
+    events: Feed<FeedEvent>,
     notices: Notices,
     notice: watch::Sender<Option<Notice>>,
     /// Set if this node is inactive because another host with its key was alive. It is persisted,
     /// so that a later boot does not take over when the other host happens to be unreachable.
-    twin: watch::Sender<Option<Notice>>,
+    duplicate_identity: watch::Sender<Option<Notice>>,
     /// Held during a transition: create, join, leave or removal.
-    turning: Mutex<Turn>,
+    transition: Mutex<TransitionState>,
     /// The progress of a running join.
-    steps: Steps,
+    steps: JoinProgress,
     /// Cancelled when the agent is stopping.
     stopping: CancellationToken,
-    ended: mpsc::Sender<End>,
+    ended: mpsc::Sender<MembershipEnd>,
 }
 
 impl Node {
@@ -85,55 +85,55 @@ impl Node {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn begin(parts: NodeParts, image: Image) -> Result<Arc<Self>, StoreError> {
+    pub async fn begin(parts: NodeDeps, image: RecoveredState) -> Result<Arc<Self>, StoreError> {
         let (ended, ends) = mpsc::channel(4);
         let notice = Notice::read(&image, META_NOTICE);
-        let twin = Notice::read(&image, META_TWIN);
-        let happenings = Feed::new(parts.boot, Happening::bytes);
+        let duplicate_identity = Notice::read(&image, META_DUPLICATE_IDENTITY);
+        let events = Feed::new(parts.boot, FeedEvent::bytes);
         let named = {
             let (membership, name) = (parts.membership.subscribe(), parts.name.clone());
             let me = parts.key.node_id();
             move || match &*membership.borrow() {
                 Some(membership) => membership.roster().name_of(&me),
-                None => name.shown(),
+                None => name.display_name(),
             }
         };
         let node = Arc::new(Self {
             limits: Limits::default(),
             instance: rand::random(),
-            twin: watch::Sender::new(twin),
+            duplicate_identity: watch::Sender::new(duplicate_identity),
             changes: Feed::new(parts.boot, |change| change.size_bytes()),
-            notices: Notices::new(happenings.clone(), parts.clock, named),
-            happenings,
+            notices: Notices::new(events.clone(), parts.clock, named),
+            events,
             notice: watch::Sender::new(notice),
-            turning: Mutex::default(),
-            steps: Steps::default(),
+            transition: Mutex::default(),
+            steps: JoinProgress::default(),
             stopping: CancellationToken::new(),
             ended,
             parts,
         });
         node.show_notices();
-        node.tell_of_return(&image).await;
-        let past = image.meta.get(META_PAST).and_then(|past| Past::decode(past));
+        node.report_identity_restore(&image).await;
+        let past = image.meta.get(META_PAST).and_then(|past| LastMembership::decode(past));
         node.parts.past.send_replace(past.map(Arc::new));
         let id = image.meta.get(META_DATACENTER).and_then(|id| id.as_slice().try_into().ok());
-        let twin = node.twin.borrow().clone();
-        match (id.map(DataCenterId), twin) {
+        let duplicate_identity = node.duplicate_identity.borrow().clone();
+        match (id.map(DataCenterId), duplicate_identity) {
             (Some(_), Some(notice)) => error!("{}; {}", notice.message, notice.hint),
             (Some(datacenter), None) => {
-                let replica = loaded(datacenter, node.disk(datacenter), image);
+                let replica = load_replica(datacenter, node.disk(datacenter), image);
                 node.start(replica).await;
             }
             // A leave was interrupted after its commit, so archive the remaining data now.
             (None, _) if !image.changes.is_empty() => {
-                let mut turn = node.turning.lock().await;
-                if let Err(error) = node.put_aside(&mut turn, "left").await {
+                let mut turn = node.transition.lock().await;
+                if let Err(error) = node.archive(&mut turn, "left").await {
                     error!("{error}");
                 }
             }
             (None, _) => {}
         }
-        tokio::spawn(follow_ends(node.clone(), ends));
+        tokio::spawn(handle_membership_ends(node.clone(), ends));
         Ok(node)
     }
 
@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Returns a watch channel of the membership.
-    pub fn memberships(&self) -> watch::Receiver<Option<Arc<Membership>>> {
+    pub fn watch_membership(&self) -> watch::Receiver<Option<Arc<Membership>>> {
         self.parts.membership.subscribe()
     }
 
@@ -161,7 +161,7 @@ impl Node {
     pub fn name(&self) -> String {
         match self.membership() {
             Some(membership) => membership.roster().name_of(&self.id()),
-            None => self.parts.name.shown(),
+            None => self.parts.name.display_name(),
         }
     }
 
@@ -186,7 +186,7 @@ impl Node {
     }
 
     /// Returns how this node's last membership ended. `None` once it has rejoined that cluster.
-    pub fn past(&self) -> Option<Arc<Past>> {
+    pub fn last_membership(&self) -> Option<Arc<LastMembership>> {
         self.parts.past.borrow().clone()
     }
 
@@ -197,12 +197,12 @@ impl Node {
 
     /// Returns why this node is no longer in its cluster, if it was in one.
     pub fn notice(&self) -> Option<Notice> {
-        self.twin.borrow().clone().or_else(|| self.notice.borrow().clone())
+        self.duplicate_identity.borrow().clone().or_else(|| self.notice.borrow().clone())
     }
 
     /// Whether this node is inactive because another host has its key.
-    pub fn has_twin(&self) -> bool {
-        self.twin.borrow().is_some()
+    pub fn has_duplicate_identity(&self) -> bool {
+        self.duplicate_identity.borrow().is_some()
     }
 
     /// The mesh.
@@ -216,8 +216,8 @@ impl Node {
     }
 
     /// Returns the event feed.
-    pub fn happenings(&self) -> &Feed<Happening> {
-        &self.happenings
+    pub fn events(&self) -> &Feed<FeedEvent> {
+        &self.events
     }
 
     /// Returns this node's default name.
@@ -236,7 +236,7 @@ impl Node {
     /// Sends a leave message, shuts down the mesh, and waits until everything is on disk.
     pub async fn stop(&self) {
         self.stopping.cancel();
-        let _turn = self.turning.lock().await;
+        let _turn = self.transition.lock().await;
         if let Some(membership) = self.membership() {
             membership.stop(true).await;
         }
@@ -244,9 +244,9 @@ impl Node {
         self.parts.store.close().await;
     }
 
-    fn tell(&self, kind: &'static str, message: String) {
-        let happening = Happening::here(kind, &self.name(), message);
-        self.happenings.tell(happening, self.now().wall_ms);
+    fn publish_event(&self, kind: &'static str, message: String) {
+        let event = FeedEvent::local(kind, &self.name(), message);
+        self.events.publish(event, self.now().wall_ms);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The persistent notice that explains why a node is no longer in its cluster, and what to do.
 
-use peerage_store::{Image, Write};
-use peerage_types::notice::{NoticeKind, State};
+use peerage_store::{RecoveredState, Write};
+use peerage_types::notice::{NoticeKind, NoticeText};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -16,7 +16,7 @@ pub(super) const REMOVED_HINT: &str = "to join again it needs a new identity: `p
                             new Join Information";
 
 /// The hint for a duplicate identity, caused by a cloned disk.
-pub const TWIN_HINT: &str = "if this host is the copy, give it an identity of its own: `peerage reset --identity`; if it \
+pub const DUPLICATE_IDENTITY_HINT: &str = "if this host is the copy, give it an identity of its own: `peerage reset --identity`; if it \
      is the one to stay, stop the other for good, do the same here, and take the name over by \
      `peerage join --replace` with Join Information of another member; restarting it changes \
      nothing";
@@ -33,17 +33,17 @@ pub struct Notice {
 }
 
 impl Notice {
-    pub(super) fn write(&self, name: &'static str) -> Write {
-        Write::Meta { name, value: self.bytes() }
+    pub(super) fn to_write(&self, name: &'static str) -> Write {
+        Write::Meta { name, value: self.encode() }
     }
 
     /// Encodes the notice for storage.
-    pub(super) fn bytes(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a notice is plain text")
     }
 
     /// Reads the notice stored under a metadata key.
-    pub(super) fn read(image: &Image, name: &str) -> Option<Self> {
+    pub(super) fn read(image: &RecoveredState, name: &str) -> Option<Self> {
         image.meta.get(name).and_then(|notice| serde_json::from_slice(notice).ok())
     }
 }
@@ -52,19 +52,19 @@ impl Node {
     /// Shows the notices about the last membership, without events: each ending publishes its own.
     pub(super) fn show_notices(&self) {
         let state = |notice: &watch::Sender<Option<Notice>>| {
-            notice.borrow().as_ref().map(|n| State::new(n.message.clone(), n.hint.clone()))
+            notice.borrow().as_ref().map(|n| NoticeText::new(n.message.clone(), n.hint.clone()))
         };
-        self.notices.show(NoticeKind::Copy, state(&self.twin));
-        self.notices.show(NoticeKind::Ended, state(&self.notice));
-        self.look_at_name();
+        self.notices.set_silently(NoticeKind::Copy, state(&self.duplicate_identity));
+        self.notices.set_silently(NoticeKind::Ended, state(&self.notice));
+        self.update_name_notice();
     }
 
     /// Sets a notice if this node is standalone and has no valid name; the host may be renamed at
     /// any time. A member's name is checked by its membership.
-    pub fn look_at_name(&self) {
+    pub fn update_name_notice(&self) {
         if self.membership().is_none() {
             let nameless = self.own_name().err();
-            let nameless = nameless.map(|error| State::new(error.to_string(), NAMELESS_HINT));
+            let nameless = nameless.map(|error| NoticeText::new(error.to_string(), NAMELESS_HINT));
             self.notices.set(NoticeKind::Name, nameless);
         }
     }

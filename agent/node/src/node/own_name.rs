@@ -29,7 +29,7 @@ impl OwnName {
     }
 
     /// Returns the name for display, even if it is invalid.
-    pub fn shown(&self) -> String {
+    pub fn display_name(&self) -> String {
         match self {
             Self::Given(name) => name.to_string(),
             Self::OfHost(read) => read(),

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use peerage_store::Store;
-use peerage_types::notice::{NoticeKind, State};
+use peerage_types::notice::{NoticeKind, NoticeText};
 use tokio::time::sleep;
 
 use super::Notices;
 
 /// Interval between test writes to a failing disk. An idle agent writes nothing, so it would not
 /// otherwise notice that space was freed.
-const TRY_EVERY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maintains the disk notice until the store closes.
 pub async fn watch_disk(store: Store, notices: Notices) {
@@ -21,16 +21,19 @@ pub async fn watch_disk(store: Store, notices: Notices) {
         match &now.failing {
             None => notices.set(NoticeKind::Disk, None),
             Some(error) if now.failures != before => {
-                notices.again(NoticeKind::Disk, State::new(error.what(), error.remedy()));
+                notices.record_occurrence(
+                    NoticeKind::Disk,
+                    NoticeText::new(error.what(), error.remedy()),
+                );
             }
             Some(_) => {}
         }
         before = now.failures;
         tokio::select! {
             changed = health.changed() => if changed.is_err() { return },
-            () = sleep(TRY_EVERY), if now.failing.is_some() => {
+            () = sleep(RETRY_INTERVAL), if now.failing.is_some() => {
                 // The result is reported through the store's health.
-                let _ = store.try_out(now.wanted).await;
+                let _ = store.probe_write(now.wanted).await;
             }
         }
     }
@@ -42,16 +45,16 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use peerage_store::{Damage, Disk, Image, MemoryDisk, Report, StoreError, Write};
+    use peerage_store::{Damage, Disk, MemoryDisk, RecoveredState, Report, StoreError, Write};
 
     use super::*;
-    use crate::notices::testing::{notices, told};
+    use crate::notices::testing::{emitted_events, notices};
 
     /// A disk that fails every commit while its flag is set.
-    struct Filling(MemoryDisk, Arc<AtomicBool>);
+    struct FullDisk(MemoryDisk, Arc<AtomicBool>);
 
-    impl Disk for Filling {
-        fn load(&mut self) -> Result<Image, StoreError> {
+    impl Disk for FullDisk {
+        fn load(&mut self) -> Result<RecoveredState, StoreError> {
             self.0.load()
         }
 
@@ -86,30 +89,30 @@ mod tests {
 
     /// Nothing else writes, so only the watcher's test writes can detect the free space.
     #[tokio::test(start_paused = true)]
-    async fn a_full_disk_is_told_and_so_is_room_that_somebody_made() {
+    async fn full_disk_and_its_recovery_are_reported() {
         let full = Arc::new(AtomicBool::new(true));
         let (store, owner) =
-            Store::over(Filling(MemoryDisk::default(), full.clone()), "/data/backup".into());
+            Store::with_disk(FullDisk(MemoryDisk::default(), full.clone()), "/data/backup".into());
         tokio::spawn(owner.serve(|| Duration::ZERO));
-        let (notices, happenings) = notices();
-        let mut board = notices.board();
+        let (notices, events) = notices();
+        let mut board = notices.subscribe();
         tokio::spawn(watch_disk(store.clone(), notices));
 
         let write = || vec![Write::Meta { name: "name", value: vec![1] }];
         store.commit(write()).await.unwrap_err();
-        let shown = board.wait_for(|board| board.standing().count() == 1).await.unwrap().clone();
-        let (kind, notice) = shown.standing().next().unwrap();
+        let shown = board.wait_for(|board| board.active().count() == 1).await.unwrap().clone();
+        let (kind, notice) = shown.active().next().unwrap();
         assert_eq!((kind, notice.times), (NoticeKind::Disk, 1));
         assert!(notice.message.contains("/data/journal"), "{notice:?}");
         assert!(notice.hint.contains("Free some space"), "{notice:?}");
         assert!(!notice.message.contains("Free some space"), "{notice:?}");
 
-        board.wait_for(|board| board.standing().any(|(_, n)| n.times == 3)).await.unwrap();
+        board.wait_for(|board| board.active().any(|(_, n)| n.times == 3)).await.unwrap();
         full.store(false, Ordering::Relaxed);
-        board.wait_for(|board| board.standing().count() == 0).await.unwrap();
-        let told = told(&happenings).await;
-        assert_eq!(told.len(), 2, "{told:?}");
-        assert_eq!(told[1], "disk writing to the disk works again");
+        board.wait_for(|board| board.active().count() == 0).await.unwrap();
+        let reported = emitted_events(&events).await;
+        assert_eq!(reported.len(), 2, "{reported:?}");
+        assert_eq!(reported[1], "disk writing to the disk works again");
         store.commit(write()).await.unwrap();
     }
 }

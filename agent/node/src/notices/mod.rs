@@ -14,14 +14,14 @@ pub mod testing;
 use std::sync::Arc;
 
 use peerage_host::clock::Clock;
-use peerage_types::notice::{Board, NoticeKind, Said, State};
-use peerage_types::time::HowLong;
+use peerage_types::notice::{ActiveNotices, NoticeKind, NoticeReport, NoticeText};
+use peerage_types::time::HumanDuration;
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use crate::feed::Feed;
-use crate::feed::Happening;
+use crate::feed::FeedEvent;
 
 pub use descriptors::watch_descriptors;
 pub use disk::watch_disk;
@@ -29,8 +29,8 @@ pub use disk::watch_disk;
 /// A handle for reading and setting the active notices. Cheap to clone.
 #[derive(Clone)]
 pub struct Notices {
-    board: watch::Sender<Board>,
-    happenings: Feed<Happening>,
+    board: watch::Sender<ActiveNotices>,
+    events: Feed<FeedEvent>,
     clock: Clock,
     name: Arc<dyn Fn() -> String + Send + Sync>,
 }
@@ -38,37 +38,37 @@ pub struct Notices {
 impl Notices {
     /// Creates an empty set of notices. `name` returns the current name of this node.
     pub fn new(
-        happenings: Feed<Happening>,
+        events: Feed<FeedEvent>,
         clock: Clock,
         name: impl Fn() -> String + Send + Sync + 'static,
     ) -> Self {
-        Self { board: watch::Sender::default(), happenings, clock, name: Arc::new(name) }
+        Self { board: watch::Sender::default(), events, clock, name: Arc::new(name) }
     }
 
     /// Sets the notice of this kind, or clears it with `None`. Call it whenever the state may have
     /// changed; an unchanged state is not reported again.
-    pub fn set(&self, kind: NoticeKind, state: Option<State>) {
+    pub fn set(&self, kind: NoticeKind, state: Option<NoticeText>) {
         let now = self.clock.now();
-        self.take(kind, |board| board.set(kind, state, now));
+        self.update(kind, |board| board.set(kind, state, now));
     }
 
     /// Like [`Notices::set`], but logs nothing and emits no event. For conditions that have their
     /// own event kind.
-    pub fn show(&self, kind: NoticeKind, state: Option<State>) {
+    pub fn set_silently(&self, kind: NoticeKind, state: Option<NoticeText>) {
         let now = self.clock.now();
         self.board.send_modify(|board| drop(board.set(kind, state, now)));
     }
 
     /// Records an occurrence of a failure and activates its notice. Occurrences are counted.
-    pub fn again(&self, kind: NoticeKind, state: State) {
+    pub fn record_occurrence(&self, kind: NoticeKind, state: NoticeText) {
         let now = self.clock.now();
-        self.take(kind, |board| board.again(kind, state, now));
+        self.update(kind, |board| board.record_occurrence(kind, state, now));
     }
 
     /// Logs and emits an event that an active notice now affects one more item.
-    pub fn spreads(&self, kind: NoticeKind, words: String) {
-        warn!("{words}");
-        self.tell(kind, words, "begins");
+    pub fn report_spread(&self, kind: NoticeKind, text: String) {
+        warn!("{text}");
+        self.emit_event(kind, text, "begins");
     }
 
     /// Removes notices whose subject no longer exists. The event says that the notice ended, not
@@ -80,71 +80,75 @@ impl Notices {
             !stood.is_empty()
         });
         for kind in stood {
-            self.tell(kind, "this notice no longer applies".to_owned(), "ends");
+            self.emit_event(kind, "this notice no longer applies".to_owned(), "ends");
         }
     }
 
     /// Returns a watch on the active notices.
-    pub fn board(&self) -> watch::Receiver<Board> {
+    pub fn subscribe(&self) -> watch::Receiver<ActiveNotices> {
         self.board.subscribe()
     }
 
-    fn take(&self, kind: NoticeKind, change: impl FnOnce(&mut Board) -> Option<Said>) {
-        let mut said = None;
+    fn update(
+        &self,
+        kind: NoticeKind,
+        change: impl FnOnce(&mut ActiveNotices) -> Option<NoticeReport>,
+    ) {
+        let mut transition = None;
         self.board.send_if_modified(|board| {
             let before = board.clone();
-            said = change(board);
+            transition = change(board);
             *board != before
         });
-        match said {
+        match transition {
             None => {}
-            Some(Said::Begins { message, hint }) => {
-                let words = format!("{message}; {hint}");
-                if kind.is_grave() {
-                    error!("{words}")
+            Some(NoticeReport::Begins { message, hint }) => {
+                let text = format!("{message}; {hint}");
+                if kind.is_critical() {
+                    error!("{text}")
                 } else {
-                    warn!("{words}")
+                    warn!("{text}")
                 }
-                self.tell(kind, words, "begins");
+                self.emit_event(kind, text, "begins");
             }
-            Some(Said::Again { message, times, lasted }) => {
-                warn!("{message} ({times} times in {})", HowLong(lasted));
+            Some(NoticeReport::Again { message, times, lasted }) => {
+                warn!("{message} ({times} times in {})", HumanDuration(lasted));
             }
-            Some(Said::Ends { times, lasted }) => {
-                let lasted = HowLong(lasted);
+            Some(NoticeReport::Ends { times, lasted }) => {
+                let lasted = HumanDuration(lasted);
                 let times = if times > 1 { format!(", {times} times") } else { String::new() };
-                info!("{} (it lasted {lasted}{times})", kind.over());
-                self.tell(kind, kind.over().to_owned(), "ends");
+                info!("{} (it lasted {lasted}{times})", kind.resolved_message());
+                self.emit_event(kind, kind.resolved_message().to_owned(), "ends");
             }
         }
     }
 
-    fn tell(&self, kind: NoticeKind, message: String, notice: &str) {
-        let happening = Happening::here(kind.word(), &(self.name)(), message);
-        let happening = Happening { data: json!({ "notice": notice }), ..happening };
-        self.happenings.tell(happening, self.clock.now().wall_ms);
+    fn emit_event(&self, kind: NoticeKind, message: String, notice: &str) {
+        let event = FeedEvent::local(kind.as_str(), &(self.name)(), message);
+        let event = FeedEvent { data: json!({ "notice": notice }), ..event };
+        self.events.publish(event, self.clock.now().wall_ms);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::testing::{notices, told};
+    use super::testing::{emitted_events, notices};
     use super::*;
 
     #[tokio::test]
-    async fn a_state_is_told_when_it_begins_and_when_it_ends_and_shows_in_between() {
-        let (notices, happenings) = notices();
-        let full = || State::new("the disk is full", "free some space");
-        notices.again(NoticeKind::Disk, full());
-        notices.again(NoticeKind::Disk, full());
-        let shown = notices.board().borrow().clone();
-        let shown: Vec<_> = shown.standing().map(|(k, n)| (k, n.times)).collect();
+    async fn notice_emits_begin_and_end_events_and_is_listed_between() {
+        let (notices, events) = notices();
+        let full = || NoticeText::new("the disk is full", "free some space");
+        notices.record_occurrence(NoticeKind::Disk, full());
+        notices.record_occurrence(NoticeKind::Disk, full());
+        let shown = notices.subscribe().borrow().clone();
+        let shown: Vec<_> = shown.active().map(|(k, n)| (k, n.times)).collect();
         assert_eq!(shown, [(NoticeKind::Disk, 2)]);
         notices.set(NoticeKind::Disk, None);
         notices.set(NoticeKind::Disk, None);
-        assert_eq!(notices.board().borrow().standing().count(), 0);
+        assert_eq!(notices.subscribe().borrow().active().count(), 0);
         let expected =
             ["disk the disk is full; free some space", "disk writing to the disk works again"];
-        assert_eq!(told(&happenings).await, expected);
+        assert_eq!(emitted_events(&events).await, expected);
     }
 }

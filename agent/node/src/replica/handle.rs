@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use peerage_crdt::sync::Seen;
+use peerage_crdt::sync::ProvenVector;
 use peerage_crdt::{
-    Actor, Agreed, Consent, Cut, Edit, FORGOTTEN_MAX, Holdings, Objection, Path, Replica, Room,
-    SignedChange, Written,
+    Actor, EVICTIONS_MAX, Edit, EditOutcome, GcAck, GcCertificate, GcProposal, GcRejection, Path,
+    QuotaUsage, Replica, ReplicaSnapshot, SignedChange,
 };
 use peerage_types::id::NodeId;
 use peerage_types::skew::ClockOff;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
-use super::bringing::Bringing;
 use super::error::WriteFailure;
-use super::intake::Intake;
-use super::receipts::Expected;
+use super::receipts::PendingReceipts;
+use super::sync_limiter::SyncLimiter;
+use super::verify::ChangeVerifier;
 use super::views::Views;
 
 /// A summary of the replica's state, which is reported to other nodes.
@@ -24,7 +24,7 @@ pub struct Progress {
     /// The digest of what is on disk.
     pub digest: String,
     /// Storage usage and quota.
-    pub room: Room,
+    pub room: QuotaUsage,
     /// Number of writers in the version vector.
     pub writers: usize,
     /// Number of their changes that are on disk or superseded.
@@ -36,7 +36,7 @@ pub struct Progress {
     /// Whether further changes from that node are rejected ([`Replica::is_flooded_by`]).
     pub is_flooded: bool,
     /// Nodes that equivocated by signing two different changes with the same id
-    /// ([`Replica::signed_twice`]).
+    /// ([`Replica::equivocators`]).
     pub twice: BTreeMap<NodeId, u64>,
 }
 
@@ -51,23 +51,23 @@ pub(super) type Decision = Box<dyn FnOnce(&Replica, &Views) -> Option<Edits> + S
 
 /// Writes that are on this node's disk.
 #[derive(Debug)]
-pub struct Acknowledged {
+pub struct AcknowledgedWrite {
     /// The result of each edit, in order.
-    pub written: Vec<Written>,
+    pub written: Vec<EditOutcome>,
     /// The receipts from other nodes, if they were requested.
-    pub receipts: Option<Expected>,
+    pub receipts: Option<PendingReceipts>,
 }
 
 /// The reason why a transaction failed. Nothing was written.
 #[derive(Debug)]
-pub enum Untransacted<E> {
+pub enum TransactionError<E> {
     /// The decision closure returned an error.
     Decided(E),
     /// The write failed.
     Failed(WriteFailure),
 }
 
-impl<E> From<WriteFailure> for Untransacted<E> {
+impl<E> From<WriteFailure> for TransactionError<E> {
     fn from(failure: WriteFailure) -> Self {
         Self::Failed(failure)
     }
@@ -75,7 +75,7 @@ impl<E> From<WriteFailure> for Untransacted<E> {
 
 /// Metadata that accompanies pushed changes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Push {
+pub(super) struct PushInfo {
     /// The sender.
     pub(super) from: NodeId,
     /// The id of the sender's GC watermark.
@@ -91,7 +91,7 @@ pub(super) enum Request {
         actor: Actor,
         receipt: bool,
         /// Gets `None` if the decision was not to write.
-        reply: oneshot::Sender<Result<Option<Acknowledged>, WriteFailure>>,
+        reply: oneshot::Sender<Result<Option<AcknowledgedWrite>, WriteFailure>>,
     },
     Merge {
         changes: Vec<SignedChange>,
@@ -99,23 +99,23 @@ pub(super) enum Request {
         /// Whether each change is a self-contained proof, which takes effect even if other changes
         /// of its commit are missing.
         proof: bool,
-        push: Option<Push>,
+        push: Option<PushInfo>,
         reply: oneshot::Sender<Result<bool, WriteFailure>>,
     },
-    Agree {
-        cut: Cut,
-        reply: oneshot::Sender<Result<Result<Consent, Objection>, WriteFailure>>,
+    AckGcProposal {
+        cut: GcProposal,
+        reply: oneshot::Sender<Result<Result<GcAck, GcRejection>, WriteFailure>>,
     },
-    Add {
-        cuts: Vec<Agreed>,
+    AddGcCertificates {
+        cuts: Vec<GcCertificate>,
         reply: oneshot::Sender<Result<bool, WriteFailure>>,
     },
-    TakeOver {
-        holdings: Holdings,
+    ApplySnapshot {
+        holdings: ReplicaSnapshot,
         reply: oneshot::Sender<Result<(), WriteFailure>>,
     },
-    Absorb {
-        seen: Seen,
+    MergePeerVector {
+        seen: ProvenVector,
         reply: oneshot::Sender<Result<bool, WriteFailure>>,
     },
     Compact {
@@ -134,22 +134,22 @@ pub struct ReplicaHandle {
     pub(super) views: watch::Receiver<Views>,
     pub(super) progress: watch::Receiver<Progress>,
     /// The clock error that currently blocks local writes, if any.
-    pub(super) refusing: watch::Sender<Option<ClockOff>>,
+    pub(super) clock_error: watch::Sender<Option<ClockOff>>,
     /// Whether the node is leaving, which blocks local writes.
     pub(super) closed: watch::Sender<bool>,
     /// Held by the session that performs a full resync of this node.
-    pub(super) returning: Arc<Semaphore>,
+    pub(super) resync_permit: Arc<Semaphore>,
     /// Limits concurrent large inbound syncs.
-    pub(super) bringing: Arc<Bringing>,
+    pub(super) sync_limiter: Arc<SyncLimiter>,
     /// Verifies changes received from peers.
-    pub(super) intake: Arc<Intake>,
+    pub(super) verifier: Arc<ChangeVerifier>,
 }
 
 /// A guard that blocks local writes until it is dropped.
 #[derive(Debug)]
-pub struct Closed(watch::Sender<bool>);
+pub struct ClosedGuard(watch::Sender<bool>);
 
-impl Drop for Closed {
+impl Drop for ClosedGuard {
     fn drop(&mut self) {
         self.0.send_replace(false);
     }
@@ -168,9 +168,9 @@ impl ReplicaHandle {
         edit: Edit,
         actor: Actor,
         receipt: bool,
-    ) -> Result<Acknowledged, WriteFailure> {
+    ) -> Result<AcknowledgedWrite, WriteFailure> {
         self.check_open()?;
-        self.write_by_any_clock(path, edit, actor, receipt).await
+        self.write_unchecked(path, edit, actor, receipt).await
     }
 
     /// Runs `decide` and writes its edits as one atomic commit, with no other write in between.
@@ -178,40 +178,40 @@ impl ReplicaHandle {
     /// returned once all of them are durable. `receipt` is as for [`write`](Self::write).
     ///
     /// # Errors
-    /// [`Untransacted`]; nothing was written.
+    /// [`TransactionError`]; nothing was written.
     pub async fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
         actor: Actor,
         receipt: bool,
         decide: impl FnOnce(&Replica, &Views) -> Result<(T, Edits), E> + Send + 'static,
-    ) -> Result<(T, Acknowledged), Untransacted<E>> {
+    ) -> Result<(T, AcknowledgedWrite), TransactionError<E>> {
         self.check_open()?;
-        let (tell, told) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let decision: Decision = Box::new(move |replica, views| {
             let (answer, edits) = match decide(replica, views) {
                 Ok((answer, edits)) => (Ok(answer), Some(edits)),
                 Err(refusal) => (Err(refusal), None),
             };
             // The edits are written even if the caller has gone away.
-            let _ = tell.send(answer);
+            let _ = result_tx.send(answer);
             edits
         });
-        let acknowledged = self.perform(decision, actor, receipt).await?;
-        match (told.await, acknowledged) {
+        let acknowledged = self.send_transaction(decision, actor, receipt).await?;
+        match (result_rx.await, acknowledged) {
             (Ok(Ok(answer)), Some(acknowledged)) => Ok((answer, acknowledged)),
-            (Ok(Err(refusal)), _) => Err(Untransacted::Decided(refusal)),
+            (Ok(Err(refusal)), _) => Err(TransactionError::Decided(refusal)),
             _ => Err(WriteFailure::Stopping.into()),
         }
     }
 
-    async fn perform(
+    async fn send_transaction(
         &self,
         decision: Decision,
         actor: Actor,
         receipt: bool,
-    ) -> Result<Option<Acknowledged>, WriteFailure> {
+    ) -> Result<Option<AcknowledgedWrite>, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.ask(Request::Transact { decision, actor, receipt, reply }).await?;
+        self.send_request(Request::Transact { decision, actor, receipt, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
@@ -220,23 +220,23 @@ impl ReplicaHandle {
         if self.is_closed() {
             return Err(WriteFailure::Stopping);
         }
-        let refusing = *self.refusing.borrow();
+        let refusing = *self.clock_error.borrow();
         refusing.map_or(Ok(()), |off| Err(WriteFailure::Clock(off)))
     }
 
     /// Blocks local writes because of a clock error, or allows them again with `None`. Changes from
     /// other nodes are still merged.
     pub fn refuse_writes(&self, clock: Option<ClockOff>) {
-        self.refusing.send_replace(clock);
+        self.clock_error.send_replace(clock);
     }
 
     /// Blocks all local writes except the one that leaves the cluster, until the guard is dropped.
     /// A write acknowledged after this point would be lost with the node. Changes from other nodes
     /// are still merged.
     #[must_use]
-    pub fn close(&self) -> Closed {
+    pub fn close(&self) -> ClosedGuard {
         self.closed.send_replace(true);
-        Closed(self.closed.clone())
+        ClosedGuard(self.closed.clone())
     }
 
     /// Pushes all batched changes now, and disables batching for later ones. Called before the node
@@ -244,7 +244,7 @@ impl ReplicaHandle {
     pub async fn flush(&self) {
         let (reply, flushed) = oneshot::channel();
         // If the task has ended, there is nothing to flush.
-        if self.ask(Request::Flush { reply }).await.is_ok() {
+        if self.send_request(Request::Flush { reply }).await.is_ok() {
             let _ = flushed.await;
         }
     }
@@ -259,15 +259,15 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// [`WriteFailure`]; nothing was written.
-    pub async fn write_by_any_clock(
+    pub async fn write_unchecked(
         &self,
         path: Path,
         edit: Edit,
         actor: Actor,
         receipt: bool,
-    ) -> Result<Acknowledged, WriteFailure> {
+    ) -> Result<AcknowledgedWrite, WriteFailure> {
         let decision: Decision = Box::new(move |_, _| Some(vec![(path, edit)]));
-        let acknowledged = self.perform(decision, actor, receipt).await?;
+        let acknowledged = self.send_transaction(decision, actor, receipt).await?;
         acknowledged.ok_or(WriteFailure::Stopping)
     }
 
@@ -281,7 +281,7 @@ impl ReplicaHandle {
         changes: Vec<SignedChange>,
         relay: bool,
     ) -> Result<bool, WriteFailure> {
-        self.bring(changes, relay, false, None).await
+        self.send_merge(changes, relay, false, None).await
     }
 
     /// Like [`ReplicaHandle::merge`], for changes that a member pushed. None is accepted if this
@@ -293,9 +293,9 @@ impl ReplicaHandle {
         &self,
         changes: Vec<SignedChange>,
         relay: bool,
-        push: Push,
+        push: PushInfo,
     ) -> Result<bool, WriteFailure> {
-        self.bring(changes, relay, false, Some(push)).await
+        self.send_merge(changes, relay, false, Some(push)).await
     }
 
     /// Like [`ReplicaHandle::merge`], for changes that are each a self-contained proof. The roster
@@ -308,50 +308,56 @@ impl ReplicaHandle {
         changes: Vec<SignedChange>,
         relay: bool,
     ) -> Result<bool, WriteFailure> {
-        self.bring(changes, relay, true, None).await
+        self.send_merge(changes, relay, true, None).await
     }
 
-    async fn bring(
+    async fn send_merge(
         &self,
         changes: Vec<SignedChange>,
         relay: bool,
         proof: bool,
-        push: Option<Push>,
+        push: Option<PushInfo>,
     ) -> Result<bool, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.ask(Request::Merge { changes, relay, proof, push, reply }).await?;
+        self.send_request(Request::Merge { changes, relay, proof, push, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
     /// Signs an acknowledgement of a GC proposal, or returns the reason for rejecting it
-    /// ([`Replica::agree`]).
+    /// ([`Replica::ack_gc`]).
     ///
     /// # Errors
     /// [`WriteFailure`].
-    pub async fn agree(&self, cut: Cut) -> Result<Result<Consent, Objection>, WriteFailure> {
+    pub async fn ack_gc_proposal(
+        &self,
+        cut: GcProposal,
+    ) -> Result<Result<GcAck, GcRejection>, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.ask(Request::Agree { cut, reply }).await?;
+        self.send_request(Request::AckGcProposal { cut, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Adds GC certificates ([`Replica::add`]) and waits until they are on disk. Returns whether
+    /// Adds GC certificates ([`Replica::apply_gc`]) and waits until they are on disk. Returns whether
     /// all were added. A certificate that lacks a member's acknowledgement is not added.
     ///
     /// # Errors
     /// [`WriteFailure`].
-    pub async fn add(&self, cuts: Vec<Agreed>) -> Result<bool, WriteFailure> {
+    pub async fn add_gc_certificates(
+        &self,
+        cuts: Vec<GcCertificate>,
+    ) -> Result<bool, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.ask(Request::Add { cuts, reply }).await?;
+        self.send_request(Request::AddGcCertificates { cuts, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
-    /// Resyncs from a member's full snapshot ([`Replica::returned`]) and waits until it is on disk.
+    /// Resyncs from a member's full snapshot ([`Replica::resync_from`]) and waits until it is on disk.
     ///
     /// # Errors
     /// [`WriteFailure`]; the replica is unchanged.
-    pub async fn take_over(&self, holdings: Holdings) -> Result<(), WriteFailure> {
+    pub async fn apply_snapshot(&self, holdings: ReplicaSnapshot) -> Result<(), WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.ask(Request::TakeOver { holdings, reply }).await?;
+        self.send_request(Request::ApplySnapshot { holdings, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
@@ -360,9 +366,9 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// [`WriteFailure`].
-    pub async fn absorb(&self, seen: Seen) -> Result<bool, WriteFailure> {
+    pub async fn merge_peer_vector(&self, seen: ProvenVector) -> Result<bool, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
-        self.ask(Request::Absorb { seen, reply }).await?;
+        self.send_request(Request::MergePeerVector { seen, reply }).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?
     }
 
@@ -375,11 +381,11 @@ impl ReplicaHandle {
         let mut forgotten = 0;
         loop {
             let (reply, outcome) = oneshot::channel();
-            self.ask(Request::Compact { reply }).await?;
+            self.send_request(Request::Compact { reply }).await?;
             let step = outcome.await.map_err(|_| WriteFailure::Stopping)??;
             forgotten += step;
             // Do not wait for changes that are superseded in the meantime.
-            if step < FORGOTTEN_MAX as u64 {
+            if step < EVICTIONS_MAX as u64 {
                 return Ok(forgotten);
             }
         }
@@ -387,13 +393,13 @@ impl ReplicaHandle {
 
     /// Waits a few seconds at most after a session was deferred by another member's large sync.
     /// Returns whether `peer` may retry.
-    pub async fn until_turn_of(&self, peer: NodeId) -> bool {
-        self.bringing.until_turn_of(peer).await
+    pub async fn wait_for_sync_turn(&self, peer: NodeId) -> bool {
+        self.sync_limiter.wait_for_turn(peer).await
     }
 
     /// Acquires the permit for a full resync. Returns `None` while another session holds it.
-    pub(super) fn return_turn(&self) -> Option<OwnedSemaphorePermit> {
-        self.returning.clone().try_acquire_owned().ok()
+    pub(super) fn try_resync_permit(&self) -> Option<OwnedSemaphorePermit> {
+        self.resync_permit.clone().try_acquire_owned().ok()
     }
 
     /// Runs a query on the replica. Any local write that the query saw is on disk before the result
@@ -412,7 +418,7 @@ impl ReplicaHandle {
                 let _ = reply.send(committed.clone().map(|()| answer));
             })
         });
-        self.ask(Request::Query(query)).await?;
+        self.send_request(Request::Query(query)).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)?.map_err(WriteFailure::Disk)
     }
 
@@ -431,7 +437,7 @@ impl ReplicaHandle {
             let _ = reply.send(query(replica));
             Box::new(|_| {})
         });
-        self.ask(Request::Query(query)).await?;
+        self.send_request(Request::Query(query)).await?;
         outcome.await.map_err(|_| WriteFailure::Stopping)
     }
 
@@ -445,7 +451,7 @@ impl ReplicaHandle {
         self.progress.clone()
     }
 
-    async fn ask(&self, request: Request) -> Result<(), WriteFailure> {
+    async fn send_request(&self, request: Request) -> Result<(), WriteFailure> {
         self.requests.send(request).await.map_err(|_| WriteFailure::Stopping)
     }
 }

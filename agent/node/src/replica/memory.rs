@@ -21,9 +21,9 @@ impl Disk for NoDisk {
     }
 }
 
-struct Nobody;
+struct NullOutlet;
 
-impl Outlet for Nobody {
+impl Outlet for NullOutlet {
     fn push(&mut self, _: &[SignedChange], _: bool, _: u64) {}
 
     fn tell(&mut self, _: &[SignedChange]) {}
@@ -32,9 +32,10 @@ impl Outlet for Nobody {
 }
 
 /// Spawns a replica task for a fully committed replica and returns its handle.
-pub(crate) fn serve(replica: Replica, clock: Clock) -> ReplicaHandle {
+pub(crate) fn spawn(replica: Replica, clock: Clock) -> ReplicaHandle {
     let receipts = Arc::new(Receipts::default());
-    let (task, handle) = ReplicaTask::new(replica, Arc::new(NoDisk), |_| Nobody, receipts, clock);
+    let (task, handle) =
+        ReplicaTask::new(replica, Arc::new(NoDisk), |_| NullOutlet, receipts, clock);
     tokio::spawn(task.run());
     handle
 }

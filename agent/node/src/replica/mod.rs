@@ -5,21 +5,23 @@
 //! derived from it, [`sync`] exchanges changes with members, and [`receipts`] tracks which nodes
 //! have stored a change.
 
-mod bringing;
 mod error;
 mod handle;
-mod intake;
 pub mod receipts;
 pub mod sync;
+mod sync_limiter;
 mod task;
 mod verification;
+mod verify;
 mod views;
 
 #[cfg(test)]
 pub(crate) mod memory;
 
 pub use error::WriteFailure;
-pub use handle::{Acknowledged, Closed, Edits, Progress, ReplicaHandle, Untransacted};
-pub(crate) use task::incarnation;
+pub use handle::{
+    AcknowledgedWrite, ClosedGuard, Edits, Progress, ReplicaHandle, TransactionError,
+};
+pub(crate) use task::new_incarnation;
 pub use task::{Disk, Outlet, ReplicaTask};
 pub use views::{View, Views};

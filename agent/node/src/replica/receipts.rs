@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use peerage_crdt::{Dot, Floor, Vector};
+use peerage_crdt::{Dot, GcWatermark, VersionVector};
 use peerage_types::id::NodeId;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -13,15 +13,15 @@ use tokio::time::{Instant, timeout_at};
 pub struct Receipts {
     /// For each change, how many callers wait for it, and which nodes sent a receipt.
     waiting: Mutex<BTreeMap<Dot, (usize, BTreeSet<NodeId>)>>,
-    came: Notify,
-    elsewhere: Mutex<Elsewhere>,
+    arrived: Notify,
+    replicated: Mutex<ReplicatedChanges>,
 }
 
 /// Changes known to be stored on at least one other node, whether or not that node is still
 /// present.
 #[derive(Debug, Default)]
-struct Elsewhere {
-    seen: Vector,
+struct ReplicatedChanges {
+    seen: VersionVector,
     /// The digest that last matched another node's digest.
     agreed: Vec<u8>,
 }
@@ -29,16 +29,16 @@ struct Elsewhere {
 impl Receipts {
     /// Collects the receipts of these changes until the guard is dropped. A node counts once it has
     /// all of them.
-    pub fn expect(self: &Arc<Self>, dots: BTreeSet<Dot>) -> Expected {
-        let mut waiting = self.waiting();
+    pub fn expect(self: &Arc<Self>, dots: BTreeSet<Dot>) -> PendingReceipts {
+        let mut waiting = self.lock_waiting();
         dots.iter().for_each(|dot| waiting.entry(*dot).or_default().0 += 1);
         drop(waiting);
-        Expected { receipts: self.clone(), dots }
+        PendingReceipts { receipts: self.clone(), dots }
     }
 
     /// Records that `node` has stored these changes.
-    pub fn note(&self, node: NodeId, dots: impl IntoIterator<Item = Dot>) {
-        let (mut waiting, mut elsewhere) = (self.waiting(), self.elsewhere());
+    pub fn record(&self, node: NodeId, dots: impl IntoIterator<Item = Dot>) {
+        let (mut waiting, mut elsewhere) = (self.lock_waiting(), self.lock_replicated());
         for dot in dots {
             waiting.entry(dot).and_modify(|(_, nodes)| _ = nodes.insert(node));
             // A version vector covers a contiguous prefix, so it cannot record a receipt that would
@@ -48,49 +48,49 @@ impl Receipts {
             }
         }
         drop((waiting, elsewhere));
-        self.came.notify_waiters();
+        self.arrived.notify_waiters();
     }
 
     /// Returns whether any caller is waiting for receipts.
-    pub fn are_awaited(&self) -> bool {
-        !self.waiting().is_empty()
+    pub fn has_waiters(&self) -> bool {
+        !self.lock_waiting().is_empty()
     }
 
     /// Records that `node` has stored everything that `vector` covers, and is at the GC watermark
     /// `floor`.
-    pub fn note_vector(&self, node: NodeId, vector: &Vector, floor: &Floor) {
-        for (dot, (_, nodes)) in self.waiting().iter_mut() {
+    pub fn record_vector(&self, node: NodeId, vector: &VersionVector, floor: &GcWatermark) {
+        for (dot, (_, nodes)) in self.lock_waiting().iter_mut() {
             if vector.covers(dot) || floor.has_closed(&dot.writer) {
                 nodes.insert(node);
             }
         }
-        self.came.notify_waiters();
-        let mut elsewhere = self.elsewhere();
+        self.arrived.notify_waiters();
+        let mut elsewhere = self.lock_replicated();
         for (writer, seq) in vector.iter() {
             elsewhere.seen.raise(*writer, *seq);
         }
     }
 
     /// Records that another node has the same digest as this one.
-    pub fn note_agreement(&self, digest: &[u8]) {
-        digest.clone_into(&mut self.elsewhere().agreed);
+    pub fn record_matching_digest(&self, digest: &[u8]) {
+        digest.clone_into(&mut self.lock_replicated().agreed);
     }
 
     /// Returns whether `digest` is the one that last matched another node's.
-    pub fn knows_agreement(&self, digest: &[u8]) -> bool {
-        self.elsewhere().agreed == digest
+    pub fn is_last_matching_digest(&self, digest: &[u8]) -> bool {
+        self.lock_replicated().agreed == digest
     }
 
     /// Returns the version vector of all changes known to be stored on another node.
-    pub fn seen_elsewhere(&self) -> Vector {
-        self.elsewhere().seen.clone()
+    pub fn seen_elsewhere(&self) -> VersionVector {
+        self.lock_replicated().seen.clone()
     }
 
-    fn elsewhere(&self) -> MutexGuard<'_, Elsewhere> {
-        self.elsewhere.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_replicated(&self) -> MutexGuard<'_, ReplicatedChanges> {
+        self.replicated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Dot, (usize, BTreeSet<NodeId>)>> {
+    fn lock_waiting(&self) -> MutexGuard<'_, BTreeMap<Dot, (usize, BTreeSet<NodeId>)>> {
         // No update can panic halfway, so the map is consistent even if the lock is poisoned.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -98,12 +98,12 @@ impl Receipts {
 
 /// A guard that collects the receipts for the changes of one write.
 #[derive(Debug)]
-pub struct Expected {
+pub struct PendingReceipts {
     receipts: Arc<Receipts>,
     dots: BTreeSet<Dot>,
 }
 
-impl Expected {
+impl PendingReceipts {
     /// Returns whether there is no change to wait for.
     pub fn is_empty(&self) -> bool {
         self.dots.is_empty()
@@ -111,7 +111,7 @@ impl Expected {
 
     /// Returns the nodes that have confirmed all of the changes so far.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
-        let waiting = self.receipts.waiting();
+        let waiting = self.receipts.lock_waiting();
         // Start with the last change, whose receipt arrives last. If no node has confirmed it, the
         // other changes need no check.
         let mut sets = self.dots.iter().rev().filter_map(|dot| Some(&waiting.get(dot)?.1));
@@ -127,13 +127,13 @@ impl Expected {
 
     /// Waits until `enough` holds for the nodes that have confirmed all changes, or until the
     /// deadline. Returns those nodes.
-    pub async fn until(
+    pub async fn wait_until(
         &self,
         deadline: Instant,
         enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
         loop {
-            let mut came = std::pin::pin!(self.receipts.came.notified());
+            let mut came = std::pin::pin!(self.receipts.arrived.notified());
             // Register before checking, so that no wakeup is lost in between.
             came.as_mut().enable();
             let nodes = self.nodes();
@@ -144,9 +144,9 @@ impl Expected {
     }
 }
 
-impl Drop for Expected {
+impl Drop for PendingReceipts {
     fn drop(&mut self) {
-        let mut waiting = self.receipts.waiting();
+        let mut waiting = self.receipts.lock_waiting();
         for dot in &self.dots {
             if let Some((count, _)) = waiting.get_mut(dot) {
                 *count -= 1;
@@ -169,18 +169,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_counts_once_it_has_every_change_of_a_write() {
+    fn node_counts_once_it_has_every_change_of_a_write() {
         let receipts = Arc::new(Receipts::default());
         let both = receipts.expect([dot(1), dot(2)].into());
         let one = receipts.expect([dot(2)].into());
         let [a, b] = [NodeId([2; 32]), NodeId([3; 32])];
-        receipts.note(a, [dot(2)]);
-        receipts.note(b, [dot(1), dot(2), dot(9)]);
+        receipts.record(a, [dot(2)]);
+        receipts.record(b, [dot(1), dot(2), dot(9)]);
         assert_eq!(both.nodes(), [b].into());
         assert_eq!(one.nodes(), [a, b].into());
         drop(both);
         assert_eq!(one.nodes(), [a, b].into());
         drop(one);
-        assert!(receipts.waiting().is_empty());
+        assert!(receipts.lock_waiting().is_empty());
     }
 }

@@ -7,13 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use peerage_crdt::floor::LATEST_MAX;
+use peerage_crdt::gc_watermark::RECENT_ROUNDS_MAX;
 use peerage_crdt::sync::{
-    FRAME_BYTES_MAX, Have, PARTS_MAX, PushFrame, Seen, SyncFrame, chunks, floor_parts, targets,
+    FRAGMENTS_MAX, FRAME_BYTES_MAX, ProvenVector, PushFrame, SyncFrame, SyncSummary, chunks,
+    push_targets, watermark_fragments,
 };
-use peerage_crdt::{Dot, Floor, Holdings, Replica, SignedChange, Vector, Writer};
+use peerage_crdt::{
+    Dot, GcWatermark, Replica, ReplicaSnapshot, SignedChange, VersionVector, Writer,
+};
 use peerage_mesh::{read_frame, write_frame};
-use peerage_swim::overlay::Kept;
+use peerage_swim::overlay::ActiveView;
 use peerage_types::id::NodeId;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -22,26 +25,26 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 pub use crate::replica::error::SyncError;
-use crate::replica::handle::Push;
+use crate::replica::handle::PushInfo;
 use crate::replica::receipts::Receipts;
-use crate::replica::verification::Brought;
+use crate::replica::verification::VerifiedChanges;
 use crate::replica::{ReplicaHandle, Views, WriteFailure};
 
 /// Timeout for the peer's next frame in a session.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout for a peer to apply this node's full snapshot.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Maximum time that a pushed change waits for a dependency that is still in flight.
-const OVERTAKEN_MAX: Duration = Duration::from_secs(1);
+const REORDER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum size of a snapshot received in a full resync, in bytes.
-const HOLDINGS_BYTES_MAX: usize = 512 * 1024 * 1024;
+const SNAPSHOT_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// Maximum bytes of changes deferred to the end of a session because their dependencies are
 /// missing.
-const LATE_BYTES_MAX: usize = 128 * 1024 * 1024;
+const DEFERRED_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Maximum number of verified frames per session that wait to be merged.
 const FRAMES_AHEAD: usize = 4;
@@ -59,7 +62,7 @@ pub struct Pusher<B> {
     outbox: Arc<B>,
     others: Vec<NodeId>,
     views: watch::Receiver<Views>,
-    kept: watch::Receiver<Kept>,
+    active_view: watch::Receiver<ActiveView>,
     rng: StdRng,
 }
 
@@ -69,11 +72,11 @@ impl<B: Outbox> Pusher<B> {
         me: NodeId,
         outbox: Arc<B>,
         mut views: watch::Receiver<Views>,
-        kept: watch::Receiver<Kept>,
+        kept: watch::Receiver<ActiveView>,
         seed: u64,
     ) -> Self {
         let others = views.borrow_and_update().roster.others(me).collect();
-        Self { me, outbox, others, views, kept, rng: StdRng::seed_from_u64(seed) }
+        Self { me, outbox, others, views, active_view: kept, rng: StdRng::seed_from_u64(seed) }
     }
 
     /// Queues changes for this node's push targets. `floor` is the id of this node's GC watermark.
@@ -89,14 +92,14 @@ impl<B: Outbox> Pusher<B> {
         }
         // If receipts are needed, send to every member directly: members do not forward changes
         // that they already know, and forwarded changes do not request a receipt.
-        let (mut told, relay) = match receipt {
+        let (mut recipients, relay) = match receipt {
             true => (self.others.clone(), false),
-            false => targets(&self.others, &self.kept.borrow(), &mut self.rng),
+            false => push_targets(&self.others, &self.active_view.borrow(), &mut self.rng),
         };
-        told.extend(gone);
+        recipients.extend(gone);
         for changes in chunks(changes) {
             let frame = Bytes::from(PushFrame::Changes { changes, relay, receipt, floor }.encode());
-            for node in &told {
+            for node in &recipients {
                 self.outbox.enqueue(*node, frame.clone());
             }
         }
@@ -107,7 +110,7 @@ impl<B: Outbox> Pusher<B> {
 ///
 /// # Errors
 /// [`SyncError`]; the frame had no effect.
-pub async fn take_push<B: Outbox>(
+pub async fn handle_push<B: Outbox>(
     me: NodeId,
     from: NodeId,
     frame: &[u8],
@@ -116,9 +119,9 @@ pub async fn take_push<B: Outbox>(
     outbox: &B,
 ) -> Result<(), SyncError> {
     match PushFrame::decode(frame)? {
-        PushFrame::Receipt(dots) => receipts.note(from, dots),
+        PushFrame::Receipt(dots) => receipts.record(from, dots),
         PushFrame::Changes { changes, relay, receipt, floor } => {
-            let Brought { dots, new } = replica.look_through(from, changes).await?;
+            let VerifiedChanges { dots, new } = replica.verify_new(from, changes).await?;
             let mut owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
             for dot in dots.iter().filter(|_| receipt) {
                 // The sender may be waiting for another node's change, if its own write repeated
@@ -127,13 +130,14 @@ pub async fn take_push<B: Outbox>(
                     owed.entry(node).or_default().push(*dot);
                 }
             }
-            let push = Push { from, floor, receipt };
+            let push = PushInfo { from, floor, receipt };
             if !replica.merge_pushed(new.clone(), relay, push).await? {
-                let rests = move |replica: &Replica| replica.stored_floor().rests_on(floor);
-                let kept = move |replica: &Replica| dots.iter().all(|dot| replica.keeps(dot));
-                let comes = soon(replica, rests).await
+                let rests =
+                    move |replica: &Replica| replica.stored_gc_watermark().descends_from(floor);
+                let kept = move |replica: &Replica| dots.iter().all(|dot| replica.is_durable(dot));
+                let comes = wait_briefly_for(replica, rests).await
                     && (replica.merge_pushed(new, relay, push).await?
-                        || !owed.is_empty() && soon(replica, kept).await);
+                        || !owed.is_empty() && wait_briefly_for(replica, kept).await);
                 if !comes {
                     // Send no receipt yet; anti-entropy will deliver the missing changes.
                     return Ok(());
@@ -149,7 +153,7 @@ pub async fn take_push<B: Outbox>(
 
 /// Waits briefly for `is_reached` to hold, because the changes that it needs may be in flight on
 /// another connection. Returns whether it holds.
-async fn soon(
+async fn wait_briefly_for(
     replica: &ReplicaHandle,
     is_reached: impl Fn(&Replica) -> bool + Clone + Send + 'static,
 ) -> bool {
@@ -164,7 +168,7 @@ async fn soon(
             }
         }
     };
-    timeout(OVERTAKEN_MAX, reaching).await.unwrap_or(false)
+    timeout(REORDER_WAIT_MAX, reaching).await.unwrap_or(false)
 }
 
 /// The result of an anti-entropy session.
@@ -187,7 +191,7 @@ pub struct SessionReport {
 ///
 /// # Errors
 /// [`SyncError`]; changes merged so far are kept, and the next session syncs the rest.
-pub async fn session<S, R>(
+pub async fn run_session<S, R>(
     peer: NodeId,
     mut send: S,
     mut recv: R,
@@ -199,34 +203,37 @@ where
     S: AsyncWrite + Unpin,
     R: AsyncRead + Unpin,
 {
-    let mut ours = stand(replica).await?;
-    let mut theirs = compare(&mut send, &mut recv, &ours).await?;
+    let mut ours = local_summary(replica).await?;
+    let mut theirs = exchange_summaries(&mut send, &mut recv, &ours).await?;
     let mut has_lost = false;
     if ours.floor != theirs.floor {
-        let cuts = replica.read(|replica| replica.stored_floor().latest().to_vec()).await?;
+        let cuts =
+            replica.read(|replica| replica.stored_gc_watermark().recent_rounds().to_vec()).await?;
         let SyncFrame::Cuts(cuts) = exchange(&mut send, &mut recv, SyncFrame::Cuts(cuts)).await?
         else {
             return Err(SyncError::Peer("did not send its garbage-collection certificates"));
         };
-        if cuts.len() > LATEST_MAX {
+        if cuts.len() > RECENT_ROUNDS_MAX {
             return Err(SyncError::Peer("sent too many garbage-collection certificates"));
         }
-        let told = cuts.clone();
-        let lost = move |replica: &Replica| told.iter().any(|agreed| replica.has_lost(agreed));
+        let certificates = cuts.clone();
+        let lost = move |replica: &Replica| {
+            certificates.iter().any(|agreed| replica.has_lost_acked_changes(agreed))
+        };
         has_lost = replica.read(lost).await?;
         // If the certificates cannot be added, a full resync follows below.
-        replica.add(cuts).await?;
-        ours = stand(replica).await?;
-        theirs = compare(&mut send, &mut recv, &ours).await?;
+        replica.add_gc_certificates(cuts).await?;
+        ours = local_summary(replica).await?;
+        theirs = exchange_summaries(&mut send, &mut recv, &ours).await?;
     }
-    let returns = ours.floor < theirs.floor;
+    let resyncs = ours.floor < theirs.floor;
     // Resyncing to a forged GC watermark would lose data irrecoverably.
-    if returns && !has_lost && !stands(theirs.floor.id).await {
+    if resyncs && !has_lost && !stands(theirs.floor.id).await {
         return Err(SyncError::Alone);
     }
     let (mut parts, salt) = (None, ours.salt_with(&theirs));
-    if ours.floor == theirs.floor && ours.compares_with(&theirs) {
-        let own = replica.read(move |replica| replica.parts(salt)).await?;
+    if ours.floor == theirs.floor && ours.should_compare_buckets(&theirs) {
+        let own = replica.read(move |replica| replica.bucket_fingerprints(salt)).await?;
         let SyncFrame::Parts(theirs) =
             exchange(&mut send, &mut recv, SyncFrame::Parts(own)).await?
         else {
@@ -234,83 +241,90 @@ where
         };
         parts = Some(theirs);
     }
-    let parts = parts.filter(|_| ours.repairs_parts(&theirs));
-    let brings_much = !returns && ours.is_far_behind(&theirs);
-    let _bringing = replica.bringing.begin(peer, brings_much).ok_or(SyncError::Brought)?;
+    let parts = parts.filter(|_| ours.should_repair_buckets(&theirs));
+    let is_large = !resyncs && ours.is_far_behind(&theirs);
+    let _sync_permit = replica.sync_limiter.try_begin(peer, is_large).ok_or(SyncError::Brought)?;
     // A resync transfers a member's whole state, so one at a time is enough.
-    let _turn = match returns {
-        true => Some(replica.return_turn().ok_or(SyncError::Moved)?),
+    let _turn = match resyncs {
+        true => Some(replica.try_resync_permit().ok_or(SyncError::Moved)?),
         false => None,
     };
-    let (kept_here, kept_sender) = tokio::sync::oneshot::channel::<Vector>();
+    let (kept_here, kept_sender) = tokio::sync::oneshot::channel::<VersionVector>();
     let sending = async {
         let (floor, is_whole) = (ours.floor, ours.floor > theirs.floor);
         let given = replica.read(move |replica| {
-            let stands = replica.stored_floor().mark() == floor;
+            let stands = replica.stored_gc_watermark().version() == floor;
             stands.then(|| match is_whole {
-                true => (replica.holdings(), true),
+                true => (replica.snapshot(), true),
                 false => {
                     let seen = &theirs.vector;
-                    let mut changes =
-                        parts.map_or(Vec::new(), |parts| replica.differing(&parts, salt, seen));
+                    let mut changes = parts
+                        .map_or(Vec::new(), |parts| replica.differing_changes(&parts, salt, seen));
                     let (lacked, vector) = replica.delta(seen);
-                    let Seen { vector, tallies } = vector;
+                    let ProvenVector { vector, tallies } = vector;
                     changes.extend(lacked);
-                    (Holdings { changes, vector, tallies, ..Holdings::default() }, false)
+                    (
+                        ReplicaSnapshot { changes, vector, tallies, ..ReplicaSnapshot::default() },
+                        false,
+                    )
                 }
             })
         });
         let (given, is_whole) = given.await?.ok_or(SyncError::Moved)?;
-        let Holdings { changes, vector, tallies, floor } = match returns {
-            true => Holdings::default(),
+        let ReplicaSnapshot { changes, vector, tallies, floor } = match resyncs {
+            true => ReplicaSnapshot::default(),
             false => given,
         };
         for changes in chunks(&changes) {
             write(&mut send, SyncFrame::Changes(changes)).await?;
         }
-        for part in floor_parts(&floor).into_iter().filter(|_| is_whole) {
+        for part in watermark_fragments(&floor).into_iter().filter(|_| is_whole) {
             write(&mut send, SyncFrame::Floor(part)).await?;
         }
-        write(&mut send, SyncFrame::Done(Seen { vector, tallies })).await?;
+        write(&mut send, SyncFrame::Done(ProvenVector { vector, tallies })).await?;
         let kept = kept_sender.await.map_err(|_| SyncError::Peer("did not end the session"))?;
         write(&mut send, SyncFrame::Kept(kept)).await?;
         Ok::<_, SyncError>(changes.len())
     };
     let receiving = async {
-        let received = match returns {
-            true => (take_over(peer, &mut recv, replica).await?, true),
-            false => receive(peer, &mut recv, replica).await?,
+        let received = match resyncs {
+            true => (receive_snapshot(peer, &mut recv, replica).await?, true),
+            false => receive_changes(peer, &mut recv, replica).await?,
         };
         let kept = replica.read(|replica| replica.durable_vector().clone()).await?;
         let _ = kept_here.send(kept);
         // A peer that resyncs must first verify and store the whole snapshot.
-        let patience = if ours.floor > theirs.floor { RETURN_TIMEOUT } else { FRAME_TIMEOUT };
-        match read_within(&mut recv, patience).await? {
+        let read_timeout = if ours.floor > theirs.floor { RESYNC_TIMEOUT } else { FRAME_TIMEOUT };
+        match read_with_timeout(&mut recv, read_timeout).await? {
             SyncFrame::Kept(vector) => {
-                let floor = replica.read(|replica| replica.shared_floor()).await?;
-                receipts.note_vector(peer, &vector, &floor);
+                let floor = replica.read(|replica| replica.shared_gc_watermark()).await?;
+                receipts.record_vector(peer, &vector, &floor);
             }
             _ => return Err(SyncError::Peer("sent data after the end of the session")),
         }
         Ok(received)
     };
     let (sent, (received, is_proven)) = tokio::try_join!(sending, receiving)?;
-    Ok(SessionReport { sent, received, returned: returns, claims_more: !is_proven })
+    Ok(SessionReport { sent, received, returned: resyncs, claims_more: !is_proven })
 }
 
 /// Returns the summary of this node's durable state to send to a peer.
-async fn stand(replica: &ReplicaHandle) -> Result<Have, WriteFailure> {
-    let have = |replica: &Replica| Have {
+async fn local_summary(replica: &ReplicaHandle) -> Result<SyncSummary, WriteFailure> {
+    let have = |replica: &Replica| SyncSummary {
         vector: replica.durable_vector().clone(),
-        floor: replica.stored_floor().mark(),
-        contents: replica.contents(),
+        floor: replica.stored_gc_watermark().version(),
+        contents: replica.content_fingerprint(),
         salt: rand::random(),
     };
     replica.read(have).await
 }
 
 /// Exchanges state summaries with the peer and returns the peer's.
-async fn compare<S, R>(send: &mut S, recv: &mut R, ours: &Have) -> Result<Have, SyncError>
+async fn exchange_summaries<S, R>(
+    send: &mut S,
+    recv: &mut R,
+    ours: &SyncSummary,
+) -> Result<SyncSummary, SyncError>
 where
     S: AsyncWrite + Unpin,
     R: AsyncRead + Unpin,
@@ -336,13 +350,13 @@ where
 }
 
 /// Receives and applies the peer's full snapshot. Returns the number of changes received.
-async fn take_over<R: AsyncRead + Unpin>(
+async fn receive_snapshot<R: AsyncRead + Unpin>(
     peer: NodeId,
     recv: &mut R,
     replica: &ReplicaHandle,
 ) -> Result<usize, SyncError> {
     let (mut changes, mut floor, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let Seen { vector, tallies } = loop {
+    let ProvenVector { vector, tallies } = loop {
         match read(recv).await? {
             SyncFrame::Changes(some) => {
                 bytes += some.iter().map(|change| change.len()).sum::<usize>();
@@ -355,21 +369,21 @@ async fn take_over<R: AsyncRead + Unpin>(
             SyncFrame::Done(seen) => break seen,
             _ => return Err(SyncError::Peer("sent an unexpected frame")),
         }
-        if bytes > HOLDINGS_BYTES_MAX {
+        if bytes > SNAPSHOT_BYTES_MAX {
             return Err(SyncError::Peer("sent a snapshot that exceeds the size limit"));
         }
     };
     let received = changes.len();
-    let floor = Floor::decode(&floor)?;
-    let holdings = Holdings { changes, vector: vector.clone(), tallies, floor };
-    if !holdings.is_whole() {
+    let floor = GcWatermark::decode(&floor)?;
+    let holdings = ReplicaSnapshot { changes, vector: vector.clone(), tallies, floor };
+    if !holdings.is_complete() {
         return Err(SyncError::Abridged);
     }
-    replica.take_over(holdings).await?;
+    replica.apply_snapshot(holdings).await?;
     // A concurrent GC round may have advanced this node just as far. The snapshot was then not
     // applied, and the peer must not assume that it was.
     let has_all = move |replica: &Replica| {
-        let (durable, floor) = (replica.durable_vector(), replica.stored_floor());
+        let (durable, floor) = (replica.durable_vector(), replica.stored_gc_watermark());
         vector.iter().all(|(writer, seq)| durable.seen(writer) >= *seq || floor.has_closed(writer))
     };
     if replica.read(has_all).await? { Ok(received) } else { Err(SyncError::Moved) }
@@ -377,7 +391,7 @@ async fn take_over<R: AsyncRead + Unpin>(
 
 /// Merges the peer's changes. Returns the number received, and whether signatures proved the peer's
 /// whole version vector.
-async fn receive<R: AsyncRead + Unpin>(
+async fn receive_changes<R: AsyncRead + Unpin>(
     peer: NodeId,
     recv: &mut R,
     replica: &ReplicaHandle,
@@ -390,7 +404,7 @@ async fn receive<R: AsyncRead + Unpin>(
             match read(recv).await? {
                 SyncFrame::Changes(changes) => {
                     received += changes.len();
-                    let Brought { new, .. } = replica.look_through(peer, changes).await?;
+                    let VerifiedChanges { new, .. } = replica.verify_new(peer, changes).await?;
                     verified.send(new).await.map_err(|_| WriteFailure::Stopping)?;
                 }
                 SyncFrame::Done(seen) => return Ok((received, seen)),
@@ -400,7 +414,7 @@ async fn receive<R: AsyncRead + Unpin>(
     };
     // Verified changes are merged even if the session breaks off.
     let (read, untaken) = tokio::join!(reading, merge_all(waiting, replica));
-    let (Untaken { late, flooding }, (received, seen)) = (untaken?, read?);
+    let (UnmergedChanges { late, flooding }, (received, seen)) = (untaken?, read?);
     // All dependencies of these changes have arrived by now, unless the peer omitted them.
     if !late.is_empty() && !replica.merge(late, false).await? {
         return Err(SyncError::Abridged);
@@ -408,11 +422,11 @@ async fn receive<R: AsyncRead + Unpin>(
     // Quota may be free again by now, but rejected changes must not be marked as seen.
     let taken = seen.vector.iter().filter(|(writer, _)| !flooding.contains(*writer));
     let vector = Vec::from_iter(taken.map(|(writer, seq)| (*writer, *seq))).into();
-    Ok((received, replica.absorb(Seen { vector, ..seen }).await?))
+    Ok((received, replica.merge_peer_vector(ProvenVector { vector, ..seen }).await?))
 }
 
 /// Changes from a session that the replica did not accept.
-struct Untaken {
+struct UnmergedChanges {
     /// Changes whose dependencies are missing.
     late: Vec<SignedChange>,
     /// Writers that are far over their quota. This is not the peer's fault.
@@ -423,7 +437,7 @@ struct Untaken {
 async fn merge_all(
     mut frames: mpsc::Receiver<Vec<SignedChange>>,
     replica: &ReplicaHandle,
-) -> Result<Untaken, SyncError> {
+) -> Result<UnmergedChanges, SyncError> {
     let (mut late, mut late_bytes, mut flooding) = (Vec::new(), 0, BTreeSet::new());
     let mut waiting = Vec::new();
     while frames.recv_many(&mut waiting, FRAMES_AHEAD).await > 0 {
@@ -437,12 +451,12 @@ async fn merge_all(
         let (flood, wanted) = replica.read_stored(part).await?;
         flooding.extend(flood.iter().map(|change| change.dot.writer));
         late_bytes += wanted.iter().map(SignedChange::size_bytes).sum::<usize>();
-        if late_bytes > LATE_BYTES_MAX {
+        if late_bytes > DEFERRED_BYTES_MAX {
             return Err(SyncError::Abridged);
         }
         late.extend(wanted);
     }
-    Ok(Untaken { late, flooding })
+    Ok(UnmergedChanges { late, flooding })
 }
 
 async fn write<S: AsyncWrite + Unpin>(send: &mut S, frame: SyncFrame) -> Result<(), SyncError> {
@@ -455,23 +469,23 @@ async fn write<S: AsyncWrite + Unpin>(send: &mut S, frame: SyncFrame) -> Result<
 }
 
 async fn read<R: AsyncRead + Unpin>(recv: &mut R) -> Result<SyncFrame, SyncError> {
-    read_within(recv, FRAME_TIMEOUT).await
+    read_with_timeout(recv, FRAME_TIMEOUT).await
 }
 
-async fn read_within<R: AsyncRead + Unpin>(
+async fn read_with_timeout<R: AsyncRead + Unpin>(
     recv: &mut R,
-    patience: Duration,
+    read_timeout: Duration,
 ) -> Result<SyncFrame, SyncError> {
     let mut parts = Vec::new();
-    while parts.len() < PARTS_MAX {
-        let frame = timeout(patience, read_frame(recv, FRAME_BYTES_MAX)).await;
+    while parts.len() < FRAGMENTS_MAX {
+        let frame = timeout(read_timeout, read_frame(recv, FRAME_BYTES_MAX)).await;
         let frame = frame.map_err(|_| SyncError::Peer("stopped responding"))??;
         let frame =
             SyncFrame::decode(&frame.ok_or(SyncError::Peer("ended the stream too early"))?)?;
         match frame {
-            SyncFrame::Part(part) if part.is_one_part() => parts.push(part),
+            SyncFrame::Part(part) if part.fits_one_fragment() => parts.push(part),
             SyncFrame::Part(_) => break,
-            last => return Ok(last.with(parts)),
+            last => return Ok(last.with_fragments(parts)),
         }
     }
     Err(SyncError::Peer("sent a version vector with too many writers"))
@@ -492,9 +506,9 @@ mod tests {
     use crate::replica::memory;
 
     #[derive(Default)]
-    struct Sent(Mutex<Vec<(NodeId, PushFrame)>>);
+    struct RecordingOutbox(Mutex<Vec<(NodeId, PushFrame)>>);
 
-    impl Outbox for Sent {
+    impl Outbox for RecordingOutbox {
         fn enqueue(&self, peer: NodeId, frame: Bytes) {
             let frame = PushFrame::decode(&frame).expect("it was encoded here");
             self.0.lock().expect("no test panics with it").push((peer, frame));
@@ -520,21 +534,22 @@ mod tests {
 
     /// An unknown kind of push or session frame must not count as a protocol violation.
     #[tokio::test]
-    async fn what_only_a_newer_version_says_is_told_so_and_is_no_fault_of_the_peer() {
+    async fn unknown_frame_means_newer_version_not_peer_fault() {
         #[derive(serde::Serialize)]
         struct Colours {
             colours: Vec<u8>,
         }
         let (me, peer) = (key(1).node_id(), key(2).node_id());
-        let (here, receipts) = (memory::serve(replica(1), Clock::start()), Receipts::default());
+        let (here, receipts) = (memory::spawn(replica(1), Clock::start()), Receipts::default());
         let frame = peerage_types::codec::encode(&Colours { colours: vec![1] });
         let mut stream = Vec::new();
         write_frame(&mut stream, &frame, FRAME_BYTES_MAX).await.expect("it is short");
 
-        let pushed = take_push(me, peer, &frame, &here, &receipts, &Sent::default()).await;
+        let pushed =
+            handle_push(me, peer, &frame, &here, &receipts, &RecordingOutbox::default()).await;
         let stands = |_| Box::pin(async { true }) as BoxFuture<'static, bool>;
         let sink = tokio::io::sink();
-        let session = session(peer, sink, &stream[..], &here, &receipts, stands).await;
+        let session = run_session(peer, sink, &stream[..], &here, &receipts, stands).await;
 
         for error in [pushed.unwrap_err(), session.unwrap_err()] {
             assert!(error.is_of_a_newer_version() && !error.is_the_peers_fault(), "{error}");
@@ -549,7 +564,7 @@ mod tests {
     /// `settings set --wait all` with a value that another node had already set would time out if
     /// the receipts went only to that node.
     #[tokio::test]
-    async fn who_waits_for_a_change_that_another_wrote_gets_the_receipts_too() {
+    async fn receipts_go_to_both_the_writer_and_the_pusher() {
         let [me, writer, waiting] = [1, 2, 3].map(|n| key(n).node_id());
         let set = [("f".parse().expect("a field"), 1.into())].into();
         let change = write(&mut replica(2), "x/y", Edit { set, ..Edit::default() });
@@ -559,9 +574,9 @@ mod tests {
             receipt: true,
             floor: 0,
         };
-        let (here, sent) = (memory::serve(replica(1), Clock::start()), Sent::default());
+        let (here, sent) = (memory::spawn(replica(1), Clock::start()), RecordingOutbox::default());
         let receipts = Receipts::default();
-        let took = take_push(me, waiting, &frame.encode(), &here, &receipts, &sent).await;
+        let took = handle_push(me, waiting, &frame.encode(), &here, &receipts, &sent).await;
         took.expect("the frame holds");
         let mut sent = sent.0.into_inner().expect("no test panics with it");
         sent.sort_by_key(|(node, _)| *node);
@@ -573,7 +588,7 @@ mod tests {
     /// Above 64 members a write is pushed to a few members, which forward it. Forwarded changes
     /// produce no receipt, so `--wait majority` needs a direct push to everyone.
     #[tokio::test]
-    async fn where_receipts_are_wanted_every_member_is_asked_however_many_there_are() {
+    async fn push_with_receipts_goes_directly_to_every_member() {
         let mut founder = replica(1);
         for n in 1..=80 {
             let (id, name) = (key(n).node_id(), format!("n{n}").parse().expect("a name"));
@@ -584,19 +599,21 @@ mod tests {
         let set = [("f".parse().expect("a field"), 1.into())].into();
         let change = write(&mut founder, "x/y", Edit { set, ..Edit::default() });
         let (_, views) = watch::channel(Views::of(&founder));
-        let sent = Arc::new(Sent::default());
+        let sent = Arc::new(RecordingOutbox::default());
         let members = (2..18).map(|n| key(n).node_id()).collect();
-        let (_, kept) = watch::channel(Kept { is_partial: true, members, ..Kept::default() });
+        let (_, kept) =
+            watch::channel(ActiveView { is_partial: true, members, ..ActiveView::default() });
         let mut pusher = Pusher::new(key(1).node_id(), sent.clone(), views, kept, 1);
-        let told = |sent: &Sent| std::mem::take(&mut *sent.0.lock().expect("no test panics"));
+        let pushed =
+            |sent: &RecordingOutbox| std::mem::take(&mut *sent.0.lock().expect("no test panics"));
         pusher.push(std::slice::from_ref(&change), false, 0);
-        assert!(told(&sent).len() < 79);
+        assert!(pushed(&sent).len() < 79);
         pusher.push(&[change], true, 0);
-        let told = told(&sent);
-        assert_eq!(told.len(), 79);
+        let pushed = pushed(&sent);
+        assert_eq!(pushed.len(), 79);
         let direct = |(_, frame): &(NodeId, PushFrame)| {
             matches!(frame, PushFrame::Changes { relay: false, receipt: true, .. })
         };
-        assert!(told.iter().all(direct));
+        assert!(pushed.iter().all(direct));
     }
 }

@@ -1,4 +1,4 @@
-//! The task that owns the replica. It feeds requests to the [`Desk`] and executes its outputs: it
+//! The task that owns the replica. It feeds requests to the [`WritePipeline`] and executes its outputs: it
 //! commits first, and only then publishes, pushes, acknowledges and notifies watchers.
 //!
 //! The task waits for the disk, and briefly for more writes to group into a commit, but never for a
@@ -8,8 +8,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_crdt::desk::{Accepted, Bundle, Desk, GROUP_MAX, Next, Pacing, Speech};
-use peerage_crdt::{Actor, Agreed, Commit, Replica, SignedChange, WriteError, Writer};
+use peerage_crdt::pipeline::{
+    AcceptedWrite, GROUP_MAX, Pacing, PipelineAction, PostCommit, PushBatcher, WritePipeline,
+};
+use peerage_crdt::{Actor, Commit, GcCertificate, Replica, SignedChange, WriteError, Writer};
 use peerage_host::clock::Clock;
 use peerage_types::id::NodeId;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -17,8 +19,10 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
 use super::error::WriteFailure;
-use super::handle::{Acknowledged, Decision, Deferred, Progress, Push, ReplicaHandle, Request};
-use super::intake::Intake;
+use super::handle::{
+    AcknowledgedWrite, Decision, Deferred, Progress, PushInfo, ReplicaHandle, Request,
+};
+use super::verify::ChangeVerifier;
 use super::views::Views;
 use crate::replica::receipts::Receipts;
 
@@ -49,7 +53,7 @@ pub trait Outlet: Send + 'static {
 
 /// The task that owns the replica.
 pub struct ReplicaTask<D, O> {
-    desk: Desk<Deferred>,
+    pipeline: WritePipeline<Deferred>,
     disk: Arc<D>,
     outlet: O,
     receipts: Arc<Receipts>,
@@ -63,7 +67,7 @@ pub struct ReplicaTask<D, O> {
     pacing: Pacing,
     /// Changes batched for the next push, and the id of the GC watermark at which they were
     /// committed.
-    bundle: (Bundle, u64),
+    bundle: (PushBatcher, u64),
 }
 
 impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
@@ -84,15 +88,15 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             requests: sender,
             views: views_watch,
             progress: progress_watch,
-            refusing: watch::Sender::new(None),
+            clock_error: watch::Sender::new(None),
             closed: watch::Sender::new(false),
-            returning: Arc::new(Semaphore::new(1)),
-            bringing: Arc::default(),
-            intake: Arc::new(Intake::new(clock)),
+            resync_permit: Arc::new(Semaphore::new(1)),
+            sync_limiter: Arc::default(),
+            verifier: Arc::new(ChangeVerifier::new(clock)),
         };
-        let (desk, (early, pacing, bundle)) = (Desk::new(replica), Default::default());
+        let (pipeline, (early, pacing, bundle)) = (WritePipeline::new(replica), Default::default());
         let task = Self {
-            desk,
+            pipeline,
             disk,
             outlet,
             receipts,
@@ -113,53 +117,58 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     /// If a commit fails and the replica cannot be reloaded from disk.
     pub async fn run(mut self) -> Result<(), Arc<str>> {
         let mut gathered = Vec::with_capacity(GROUP_MAX);
-        while self.gather(&mut gathered).await {
-            while let Some(next) = self.next(&mut gathered).await {
-                let speech = match next {
-                    Next::Speak(speech) => speech,
-                    Next::Commit(commit) => match self.commit(&commit, &mut gathered).await {
-                        Ok(()) => {
-                            let took = self.pacing.end(self.clock.now().mono);
-                            self.bundle.0.note_commit(took);
-                            self.desk.committed()
+        while self.receive_requests(&mut gathered).await {
+            while let Some(next) = self.next_output(&mut gathered).await {
+                let post_commit = match next {
+                    PipelineAction::Speak(post_commit) => post_commit,
+                    PipelineAction::Commit(commit) => {
+                        match self.commit(&commit, &mut gathered).await {
+                            Ok(()) => {
+                                let took = self.pacing.end(self.clock.now().mono);
+                                self.bundle.0.note_commit(took);
+                                self.pipeline.committed()
+                            }
+                            Err(cause) => {
+                                self.recover_from_failed_commit(cause).await?;
+                                continue;
+                            }
                         }
-                        Err(cause) => {
-                            self.fail(cause).await?;
-                            continue;
-                        }
-                    },
+                    }
                 };
-                self.speak(speech);
+                self.after_commit(post_commit);
             }
         }
         Ok(())
     }
 
     /// Waits for requests and handles them. Returns `false` once all handles are dropped.
-    async fn gather(&mut self, gathered: &mut Vec<Request>) -> bool {
-        let due = self.desk.overdue_at().into_iter().chain(self.bundle.0.due()).min();
+    async fn receive_requests(&mut self, gathered: &mut Vec<Request>) -> bool {
+        let due = self.pipeline.overdue_at().into_iter().chain(self.bundle.0.due()).min();
         let wait = due.map(|due| due.saturating_sub(self.clock.now().mono));
         tokio::select! {
             some = self.requests.recv_many(gathered, GROUP_MAX) => {
-                self.decide(gathered);
+                self.handle_requests(gathered);
                 some > 0
             }
             // The caller then runs `next`, which reports overdue changes and sends due pushes.
-            () = after(wait) => true,
+            () = sleep_or_pend(wait) => true,
         }
     }
 
     /// Returns the pipeline's next output. Changes that timed out waiting for the rest of their
     /// commit are reported without it.
-    async fn next(&mut self, gathered: &mut Vec<Request>) -> Option<Next<Deferred>> {
+    async fn next_output(
+        &mut self,
+        gathered: &mut Vec<Request>,
+    ) -> Option<PipelineAction<Deferred>> {
         self.linger(gathered).await;
         self.pacing.begin(self.clock.now().mono);
-        let overdue = self.desk.tell_overdue(self.clock.now());
+        let overdue = self.pipeline.notify_overdue(self.clock.now());
         if let Some(change) = overdue.first() {
             let (changes, node) = (overdue.len(), change.dot.writer.node.short());
             warn!(changes, %node, "the rest of a commit did not arrive in time; applying its changes without it");
         }
-        self.desk.proceed()
+        self.pipeline.poll()
     }
 
     /// Runs the group-commit delay: sends due pushes, notifies watchers of changes that need not
@@ -167,21 +176,21 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     async fn linger(&mut self, gathered: &mut Vec<Request>) {
         let since = self.clock.now().mono;
         loop {
-            self.push_what_is_due();
-            let early = self.desk.tell_early();
+            self.push_if_due();
+            let early = self.pipeline.take_early_notifications();
             if !early.is_empty() {
                 self.outlet.tell(&early);
                 self.early.extend(early);
             }
-            let until = self.pacing.until(since, self.desk.is_silent());
-            let (now, room) = (self.clock.now().mono, self.desk.room());
-            if until <= now || room == 0 {
+            let until = self.pacing.start_time(since, self.pipeline.is_silent());
+            let (now, capacity) = (self.clock.now().mono, self.pipeline.remaining_capacity());
+            if until <= now || capacity == 0 {
                 return;
             }
             let wait = self.bundle.0.due().map_or(until, |due| due.min(until)).saturating_sub(now);
-            match timeout(wait, self.requests.recv_many(gathered, room)).await {
+            match timeout(wait, self.requests.recv_many(gathered, capacity)).await {
                 Ok(0) => return,
-                Ok(_) => self.decide(gathered),
+                Ok(_) => self.handle_requests(gathered),
                 Err(_) => {}
             }
         }
@@ -196,14 +205,14 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         let disk = self.disk.clone();
         let mut committing = std::pin::pin!(disk.commit(commit));
         loop {
-            let room = self.desk.room();
+            let capacity = self.pipeline.remaining_capacity();
             let due = self.bundle.0.due().map(|due| due.saturating_sub(self.clock.now().mono));
             tokio::select! {
                 biased;
                 outcome = &mut committing => return outcome,
-                () = after(due) => self.push_bundle(),
-                some = self.requests.recv_many(gathered, room), if room > 0 => {
-                    self.decide(gathered);
+                () = sleep_or_pend(due) => self.push_bundle(),
+                some = self.requests.recv_many(gathered, capacity), if capacity > 0 => {
+                    self.handle_requests(gathered);
                     if some == 0 {
                         return committing.await;
                     }
@@ -213,79 +222,84 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     }
 
     /// Handles requests in arrival order.
-    fn decide(&mut self, gathered: &mut Vec<Request>) {
+    fn handle_requests(&mut self, gathered: &mut Vec<Request>) {
         for request in gathered.drain(..) {
-            self.decide_one(request);
+            self.handle_request(request);
         }
     }
 
-    fn decide_one(&mut self, request: Request) {
+    fn handle_request(&mut self, request: Request) {
         match request {
             Request::Transact { .. } => {}
-            Request::Merge { push: Some(Push { receipt: false, .. }), .. } => self.pacing.push(),
+            Request::Merge { push: Some(PushInfo { receipt: false, .. }), .. } => {
+                self.pacing.push()
+            }
             // A read also ends the group-commit delay, because what it returns should survive a
             // stop.
             _ => self.pacing.hurry(),
         }
-        let (desk, now) = (&mut self.desk, self.clock.now());
+        let (pipeline, now) = (&mut self.pipeline, self.clock.now());
         match request {
             Request::Transact { decision, actor, receipt, reply } => {
                 match self.transact(decision, actor, receipt) {
                     Err(error) => drop(reply.send(Err(error.into()))),
                     Ok(acknowledged) => {
-                        self.desk.answer_after_commit(acknowledgement(reply, acknowledged));
+                        self.pipeline.reply_after_commit(deferred_reply(reply, acknowledged));
                     }
                 }
             }
             Request::Merge { changes, relay, proof, push, reply } => {
                 if let Some(push) = push {
-                    self.bundle.0.note_company(push.from);
+                    self.bundle.0.note_peer_push(push.from);
                 }
                 let all = match proof {
-                    true => desk.merge_proof(changes, relay, now),
+                    true => pipeline.merge_proof(changes, relay, now),
                     false => {
-                        push.is_none_or(|push| desk.replica().floor().rests_on(push.floor))
-                            && desk.merge(changes, relay, now)
+                        push.is_none_or(|push| {
+                            pipeline.replica().gc_watermark().descends_from(push.floor)
+                        }) && pipeline.merge(changes, relay, now)
                     }
                 };
-                for error in desk.testify(incarnation, now) {
+                for error in pipeline.write_equivocation_evidence(new_incarnation, now) {
                     warn!(%error, "a member signed two different changes with the same id, and the proof \
                          could not be recorded");
                 }
-                desk.answer_after_commit(acknowledgement(reply, all));
+                pipeline.reply_after_commit(deferred_reply(reply, all));
             }
-            Request::Agree { cut, reply } => {
-                let agreed = desk.agree(&cut);
-                desk.answer_after_commit(acknowledgement(reply, agreed));
+            Request::AckGcProposal { cut, reply } => {
+                let agreed = pipeline.ack_gc(&cut);
+                pipeline.reply_after_commit(deferred_reply(reply, agreed));
             }
-            Request::Add { cuts, reply } => {
+            Request::AddGcCertificates { cuts, reply } => {
                 let roster = self.views.borrow().roster.clone();
-                let me = desk.replica().node_id();
+                let me = pipeline.replica().node_id();
                 let others: Vec<NodeId> = roster.others(me).collect();
-                let mut add = |agreed: &Agreed| agreed.is_by_all(&me, &others) && desk.add(agreed);
+                let mut add = |agreed: &GcCertificate| {
+                    agreed.is_unanimous(&me, &others) && pipeline.apply_gc(agreed)
+                };
                 let all = cuts.iter().filter(|agreed| !add(agreed)).count() == 0;
-                desk.answer_after_commit(acknowledgement(reply, all));
+                pipeline.reply_after_commit(deferred_reply(reply, all));
             }
-            Request::TakeOver { holdings, reply } => {
-                desk.take_over(holdings, now, acknowledgement(reply, ()));
+            Request::ApplySnapshot { holdings, reply } => {
+                pipeline.request_resync(holdings, now, deferred_reply(reply, ()));
             }
-            Request::Absorb { seen, reply } => {
-                desk.absorb(&seen);
-                let is_proven = !desk.replica().is_unproven(&seen);
-                desk.answer_after_commit(acknowledgement(reply, is_proven));
+            Request::MergePeerVector { seen, reply } => {
+                pipeline.absorb(&seen);
+                let is_proven = !pipeline.replica().is_unproven(&seen);
+                pipeline.reply_after_commit(deferred_reply(reply, is_proven));
             }
             Request::Flush { reply } => {
-                self.bundle.0.end_waiting();
+                self.bundle.0.disable_batching();
                 self.push_bundle();
                 let _ = reply.send(());
             }
             Request::Compact { reply } => {
-                let forgotten = desk.compact();
-                desk.answer_after_commit(acknowledgement(reply, forgotten));
+                let forgotten = pipeline.compact();
+                pipeline.reply_after_commit(deferred_reply(reply, forgotten));
             }
             Request::Query(query) => {
-                let reply = query(desk.signed_replica());
-                if let Some(reply) = desk.answer_read(reply) {
+                let reply = query(pipeline.signed_replica());
+                if let Some(reply) = pipeline.gate_read_reply(reply) {
                     reply(&Ok(()));
                 }
             }
@@ -298,32 +312,33 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         decision: Decision,
         actor: Actor,
         receipt: bool,
-    ) -> Result<Option<Acknowledged>, WriteError> {
-        let replica = self.desk.replica();
-        let decided = self.views.borrow().after(replica, replica.untold_records());
+    ) -> Result<Option<AcknowledgedWrite>, WriteError> {
+        let replica = self.pipeline.replica();
+        let decided = self.views.borrow().after(replica, replica.unnotified_records());
         let Some(edits) = decision(replica, &decided) else {
             self.pacing.hurry();
             return Ok(None);
         };
         self.pacing.write();
         let now = self.clock.now();
-        let accepted = self.desk.write(edits, actor, incarnation(), receipt, now)?;
-        let Accepted { written, asked } = accepted;
+        let accepted = self.pipeline.write(edits, actor, new_incarnation(), receipt, now)?;
+        let AcceptedWrite { written, asked } = accepted;
         let receipts = receipt.then(|| self.receipts.expect(asked));
-        Ok(Some(Acknowledged { written, receipts }))
+        Ok(Some(AcknowledgedWrite { written, receipts }))
     }
 
     /// Publishes views, pushes changes, acknowledges writes and notifies watchers after a commit,
     /// in that order.
-    fn speak(&mut self, speech: Speech<Deferred>) {
-        let Speech { news, ended, push, ask, replies, stored, anew } = speech;
-        let (replica, early) = (self.desk.replica(), std::mem::take(&mut self.early));
+    fn after_commit(&mut self, post_commit: PostCommit<Deferred>) {
+        let PostCommit { news, ended, push, ask, replies, stored, anew: rebuild_views } =
+            post_commit;
+        let (replica, early) = (self.pipeline.replica(), std::mem::take(&mut self.early));
         let changed = news.iter().chain(&ended).chain(&early).map(|change| &change.path);
-        let views = match anew {
+        let views = match rebuild_views {
             true => Views::of(replica),
             false => self.views.borrow().after(replica, changed),
         };
-        let floor = replica.stored_floor().mark().id;
+        let floor = replica.stored_gc_watermark().version().id;
         // Flush the batch before the views change. A member removed by this commit only gets the
         // first push after that, which must contain its removal.
         if !ask.is_empty() || floor != self.bundle.1 {
@@ -331,9 +346,9 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             self.bundle.1 = floor;
         }
         self.publish(views);
-        self.bundle.0.add(self.desk.replica().node_id(), push, self.clock.now().mono);
+        self.bundle.0.add(self.pipeline.replica().node_id(), push, self.clock.now().mono);
         if ask.is_empty() {
-            self.push_what_is_due();
+            self.push_if_due();
         } else {
             self.push_bundle();
             self.outlet.push(&ask, true, floor);
@@ -346,11 +361,11 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             self.outlet.tell_ended(&ended);
         }
         if stored {
-            self.progress.send_replace(progress(self.desk.replica()));
+            self.progress.send_replace(progress(self.pipeline.replica()));
         }
     }
 
-    fn push_what_is_due(&mut self) {
+    fn push_if_due(&mut self) {
         if self.bundle.0.due().is_some_and(|due| due <= self.clock.now().mono) {
             self.push_bundle();
         }
@@ -358,7 +373,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     fn push_bundle(&mut self) {
         let (bundle, floor) = &mut self.bundle;
-        let changes = self.desk.unbundle(bundle, self.clock.now().mono);
+        let changes = self.pipeline.drain_batch(bundle, self.clock.now().mono);
         if !changes.is_empty() {
             self.outlet.push(&changes, false, *floor);
         }
@@ -366,36 +381,36 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
 
     fn publish(&self, views: Views) {
         self.views.send_if_modified(|current| {
-            let news = !views.are(current);
+            let news = !views.is_unchanged_from(current);
             *current = views;
             news
         });
     }
 
     /// Fails all pending requests with the disk error, then continues from the replica on disk.
-    async fn fail(&mut self, cause: Arc<str>) -> Result<(), Arc<str>> {
+    async fn recover_from_failed_commit(&mut self, cause: Arc<str>) -> Result<(), Arc<str>> {
         // The failure is already reported as a notice and to each waiting caller.
         debug!(%cause, "a commit failed; none of its changes took effect");
         let outcome = Err(cause);
-        self.desk.failed().into_iter().for_each(|reply| reply(&outcome));
+        self.pipeline.failed().into_iter().for_each(|reply| reply(&outcome));
         let reloaded = self.disk.reload().await;
         let reloaded = reloaded.inspect_err(|cause| error!(%cause, "the disk cannot be read"))?;
-        let untold = self.desk.reloaded(reloaded);
-        self.publish(Views::of(self.desk.replica()));
-        if !untold.is_empty() {
-            self.outlet.tell(&untold);
+        let unreported = self.pipeline.reloaded(reloaded);
+        self.publish(Views::of(self.pipeline.replica()));
+        if !unreported.is_empty() {
+            self.outlet.tell(&unreported);
         }
-        self.progress.send_replace(progress(self.desk.replica()));
+        self.progress.send_replace(progress(self.pipeline.replica()));
         Ok(())
     }
 }
 
 /// Generates a random incarnation for a new writer.
-pub(crate) fn incarnation() -> u64 {
+pub(crate) fn new_incarnation() -> u64 {
     Writer::tagged_incarnation(rand::random())
 }
 
-fn acknowledgement<T: Send + 'static>(
+fn deferred_reply<T: Send + 'static>(
     reply: oneshot::Sender<Result<T, WriteFailure>>,
     outcome: T,
 ) -> Deferred {
@@ -405,7 +420,7 @@ fn acknowledgement<T: Send + 'static>(
 }
 
 /// Sleeps for `wait`, or forever if it is `None`.
-async fn after(wait: Option<Duration>) {
+async fn sleep_or_pend(wait: Option<Duration>) {
     match wait {
         Some(wait) => sleep(wait).await,
         None => pending().await,
@@ -413,16 +428,16 @@ async fn after(wait: Option<Duration>) {
 }
 
 fn progress(replica: &Replica) -> Progress {
-    let (floor, largest_writer) = (replica.stored_floor(), replica.largest_writer());
+    let (floor, largest_writer) = (replica.stored_gc_watermark(), replica.largest_writer());
     Progress {
         digest: replica.digest(),
-        room: replica.room(),
+        room: replica.usage(),
         writers: replica.durable_vector().len(),
         changes: replica.durable_vector().iter().map(|(_, seq)| seq).sum(),
-        cuts: floor.mark().cuts,
+        cuts: floor.version().cuts,
         largest_writer,
         is_flooded: largest_writer.is_some_and(|(node, _)| replica.is_flooded_by(&node)),
-        twice: replica.signed_twice().clone(),
+        twice: replica.equivocators().clone(),
     }
 }
 
@@ -434,24 +449,24 @@ mod tests {
     use peerage_types::identity::Keypair;
 
     use super::*;
-    use crate::replica::handle::{Edits, Untransacted};
+    use crate::replica::handle::{Edits, TransactionError};
     use crate::replica::memory;
 
     fn actor() -> Actor {
         Actor { who: "root".into(), via: "test".into() }
     }
 
-    fn serve() -> ReplicaHandle {
+    fn spawn_replica() -> ReplicaHandle {
         let key = Keypair::from_seed([1; 32]);
         let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
-        memory::serve(replica, Clock::start())
+        memory::spawn(replica, Clock::start())
     }
 
     /// Two concurrent admissions must not both see the old roster and take the same name, and
     /// callers must not need a lock for that.
     #[tokio::test]
-    async fn of_two_that_decide_at_once_the_second_sees_what_the_first_decided() {
-        let (replica, taken): (_, NodeName) = (serve(), "pve-1".parse().unwrap());
+    async fn concurrent_transaction_sees_the_earlier_one() {
+        let (replica, taken): (_, NodeName) = (spawn_replica(), "pve-1".parse().unwrap());
         let admit = |n: u8| {
             let (id, name) = (NodeId([n; 32]), taken.clone());
             let decide = move |_: &Replica, views: &Views| {
@@ -466,13 +481,13 @@ mod tests {
         let (first, second) = tokio::join!(admit(1), admit(2));
         let (first, acknowledged) = first.expect("nobody had the name");
         assert!(acknowledged.written[0].change.is_some());
-        assert!(matches!(second, Err(Untransacted::Decided(holder)) if holder == first));
+        assert!(matches!(second, Err(TransactionError::Decided(holder)) if holder == first));
         assert_eq!(replica.views().borrow().roster.count(), 1);
     }
 
     #[tokio::test]
-    async fn a_transaction_is_on_disk_and_in_the_views_as_a_whole_when_it_returns() {
-        let replica = serve();
+    async fn transaction_is_durable_and_visible_when_it_returns() {
+        let replica = spawn_replica();
         let mut views = replica.views();
         views.mark_unchanged();
         let decide = |_: &Replica, _: &Views| {
@@ -493,9 +508,9 @@ mod tests {
     }
 
     /// A disk so slow that a push batch waits longer than the next commit takes.
-    struct Slow;
+    struct SlowDisk;
 
-    impl Disk for Slow {
+    impl Disk for SlowDisk {
         async fn commit(&self, _: &Commit) -> Result<(), Arc<str>> {
             sleep(Duration::from_millis(50)).await;
             Ok(())
@@ -507,11 +522,11 @@ mod tests {
     }
 
     /// The paths in a push, and the number of members in the views at that time.
-    type Pushed = (Vec<String>, usize);
+    type RecordedPush = (Vec<String>, usize);
 
-    struct Recorder(watch::Receiver<Views>, mpsc::UnboundedSender<Pushed>);
+    struct PushRecorder(watch::Receiver<Views>, mpsc::UnboundedSender<RecordedPush>);
 
-    impl Outlet for Recorder {
+    impl Outlet for PushRecorder {
         fn push(&mut self, changes: &[SignedChange], _: bool, _: u64) {
             let paths = changes.iter().map(|change| change.path.to_string()).collect();
             let _ = self.1.send((paths, self.0.borrow().roster.count()));
@@ -530,21 +545,22 @@ mod tests {
     const OTHER: NodeId = NodeId([2; 32]);
 
     /// Returns a node with one other member, whose write to `x/waits` is waiting in a push batch.
-    async fn with_a_bundle() -> (ReplicaHandle, mpsc::UnboundedReceiver<Pushed>) {
+    async fn replica_with_pending_batch() -> (ReplicaHandle, mpsc::UnboundedReceiver<RecordedPush>)
+    {
         let key = Keypair::from_seed([1; 32]);
         let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
         let (record, mut pushes) = mpsc::unbounded_channel();
-        let (outlet, clock) = (|views| Recorder(views, record), Clock::start_at(1_000_000));
+        let (outlet, clock) = (|views| PushRecorder(views, record), Clock::start_at(1_000_000));
         let (task, replica) =
-            ReplicaTask::new(replica, Arc::new(Slow), outlet, Arc::default(), clock);
+            ReplicaTask::new(replica, Arc::new(SlowDisk), outlet, Arc::default(), clock);
         tokio::spawn(task.run());
         write(&replica, false, |roster| {
             (member_path(&OTHER), roster.admission(&OTHER, &"pve-2".parse().unwrap(), &[], None, 1))
         })
         .await;
         assert_eq!(pushes.try_recv().unwrap().1, 1);
-        let floor = replica.read(|it| it.floor().mark().id).await.unwrap();
-        let push = Push { from: OTHER, floor, receipt: false };
+        let floor = replica.read(|it| it.gc_watermark().version().id).await.unwrap();
+        let push = PushInfo { from: OTHER, floor, receipt: false };
         replica.merge_pushed(Vec::new(), false, push).await.unwrap();
         write(&replica, false, |_| {
             let set = [("f".parse().unwrap(), 1.into())].into();
@@ -556,21 +572,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_bundle_leaves_by_itself_and_at_once_when_the_node_stops() {
-        let (_replica, mut pushes) = with_a_bundle().await;
+    async fn batch_is_pushed_on_timeout_or_flush() {
+        let (_replica, mut pushes) = replica_with_pending_batch().await;
         let pushed = timeout(Duration::from_millis(500), pushes.recv()).await;
         assert_eq!(pushed.unwrap().unwrap().0, ["x/waits"]);
 
-        let (replica, mut pushes) = with_a_bundle().await;
+        let (replica, mut pushes) = replica_with_pending_batch().await;
         replica.flush().await;
         assert_eq!(pushes.try_recv().unwrap().0, ["x/waits"]);
     }
 
     /// A removed member gets exactly one more push.
     #[tokio::test(start_paused = true)]
-    async fn the_first_push_without_a_member_has_its_removal_also_where_a_bundle_waited() {
+    async fn last_push_to_a_removed_member_contains_its_removal() {
         for receipt in [false, true] {
-            let (replica, mut pushes) = with_a_bundle().await;
+            let (replica, mut pushes) = replica_with_pending_batch().await;
             let removal = |roster: &Roster| {
                 (member_path(&OTHER), roster.removal(Keypair::from_seed([1; 32]).node_id(), 2))
             };

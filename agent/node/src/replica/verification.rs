@@ -1,9 +1,9 @@
-//! Verifies the signatures of changes from a peer, within the rate limits of [`intake`](super::intake).
+//! Verifies the signatures of changes from a peer, within the rate limits of [`verifier`](super::verifier).
 
 use std::sync::PoisonError;
 
-use peerage_crdt::sync::verified_after;
-use peerage_crdt::{Dot, Glance, Replica, SignedChange};
+use peerage_crdt::sync::verify_changes_cached;
+use peerage_crdt::{Dot, Replica, SignedChange, UnverifiedHeader};
 use peerage_types::id::NodeId;
 use serde_bytes::ByteBuf;
 
@@ -12,11 +12,11 @@ use super::handle::ReplicaHandle;
 
 /// Maximum number of changes verified inline. The changes of one commit share a signature, so this
 /// is faster than a handoff to another thread.
-pub(super) const FEW: usize = 64;
+pub(super) const INLINE_VERIFY_MAX: usize = 64;
 
 /// The changes received from a peer, after verification.
 #[derive(Debug, Default)]
-pub(super) struct Brought {
+pub(super) struct VerifiedChanges {
     /// The dots of all received changes.
     pub(super) dots: Vec<Dot>,
     /// The verified changes that were not already on disk.
@@ -28,25 +28,29 @@ impl ReplicaHandle {
     ///
     /// # Errors
     /// [`SyncError`] if the peer is faulty or malicious. None of the changes is accepted.
-    pub(super) async fn look_through(
+    pub(super) async fn verify_new(
         &self,
         peer: NodeId,
         changes: Vec<ByteBuf>,
-    ) -> Result<Brought, SyncError> {
-        let bucket = self.intake.of(peer);
+    ) -> Result<VerifiedChanges, SyncError> {
+        let bucket = self.verifier.bucket_for(peer);
         let mut bucket = bucket.lock().await;
-        let is_sparing = self.intake.admit(&mut bucket, changes.len()).await;
-        if is_sparing && changes.len() <= FEW {
-            let mut checked = self.intake.checked.lock().unwrap_or_else(PoisonError::into_inner);
-            let new = verified_after(&changes, &mut checked)?;
-            return Ok(Brought { dots: new.iter().map(|change| change.dot).collect(), new });
+        let is_light_sender = self.verifier.admit(&mut bucket, changes.len()).await;
+        if is_light_sender && changes.len() <= INLINE_VERIFY_MAX {
+            let mut checked = self.verifier.checked.lock().unwrap_or_else(PoisonError::into_inner);
+            let new = verify_changes_cached(&changes, &mut checked)?;
+            return Ok(VerifiedChanges {
+                dots: new.iter().map(|change| change.dot).collect(),
+                new,
+            });
         }
         let look_up = move |replica: &Replica| {
-            let stored = |bytes: &ByteBuf| Glance::at(bytes).filter(|it| replica.has_stored(it));
+            let stored =
+                |bytes: &ByteBuf| UnverifiedHeader::peek(bytes).filter(|it| replica.has_stored(it));
             // An honest peer sends changes in order. If the first and last are new, looking up the
             // rest is not worthwhile.
             let mut ends = changes.first().into_iter().chain(changes.last());
-            if is_sparing && ends.all(|bytes| stored(bytes).is_none()) {
+            if is_light_sender && ends.all(|bytes| stored(bytes).is_none()) {
                 return (Vec::new(), changes);
             }
             let (mut known, mut rest) = (Vec::new(), Vec::new());
@@ -59,23 +63,23 @@ impl ReplicaHandle {
             (known, rest)
         };
         let (mut dots, rest) = self.read_stored(look_up).await?;
-        let new = self.intake.verify(rest).await?;
+        let new = self.verifier.verify(rest).await?;
         dots.extend(new.iter().map(|change| change.dot));
-        Ok(Brought { dots, new })
+        Ok(VerifiedChanges { dots, new })
     }
 
     /// Verifies all changes from a peer.
     ///
     /// # Errors
-    /// As for [`look_through`](Self::look_through).
+    /// As for [`verify_new`](Self::verify_new).
     pub(super) async fn verify(
         &self,
         peer: NodeId,
         changes: Vec<ByteBuf>,
     ) -> Result<Vec<SignedChange>, SyncError> {
-        let bucket = self.intake.of(peer);
+        let bucket = self.verifier.bucket_for(peer);
         let mut bucket = bucket.lock().await;
-        let _ = self.intake.admit(&mut bucket, changes.len()).await;
-        self.intake.verify(changes).await
+        let _ = self.verifier.admit(&mut bucket, changes.len()).await;
+        self.verifier.verify(changes).await
     }
 }

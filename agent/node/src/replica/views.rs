@@ -13,7 +13,7 @@ use peerage_crdt::{Path, Replica};
 use peerage_model::access::Access;
 use peerage_model::approval;
 use peerage_model::certs::Catalog;
-use peerage_model::guests::Marks;
+use peerage_model::guests::Labels;
 
 /// A value derived from documents.
 pub trait View: PartialEq + Sized {
@@ -31,11 +31,11 @@ pub trait View: PartialEq + Sized {
 impl View for Roster {
     fn reads(path: &Path) -> bool {
         path.is_reserved()
-            && !Access::reads(path)
+            && !Access::is_access_path(path)
             && !is_epoch(path)
             && !approval::is_record(path)
-            && !Catalog::reads(path)
-            && !Marks::reads(path)
+            && !Catalog::is_catalog_path(path)
+            && !Labels::reads(path)
     }
 
     fn of(replica: &Replica) -> Self {
@@ -43,13 +43,13 @@ impl View for Roster {
     }
 
     fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.after(replica, changed.iter().copied())
+        self.with_changes(replica, changed.iter().copied())
     }
 }
 
 impl View for Access {
     fn reads(path: &Path) -> bool {
-        Self::reads(path)
+        Self::is_access_path(path)
     }
 
     fn of(replica: &Replica) -> Self {
@@ -57,7 +57,7 @@ impl View for Access {
     }
 
     fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.after(replica, changed.iter().copied())
+        self.with_changes(replica, changed.iter().copied())
     }
 }
 
@@ -71,13 +71,13 @@ impl View for Epochs {
     }
 
     fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.after(replica, changed.iter().copied())
+        self.with_changes(replica, changed.iter().copied())
     }
 }
 
 impl View for Catalog {
     fn reads(path: &Path) -> bool {
-        Self::reads(path)
+        Self::is_catalog_path(path)
     }
 
     fn of(replica: &Replica) -> Self {
@@ -85,11 +85,11 @@ impl View for Catalog {
     }
 
     fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self {
-        self.after(replica, changed.iter().copied())
+        self.with_changes(replica, changed.iter().copied())
     }
 }
 
-impl View for Marks {
+impl View for Labels {
     fn reads(path: &Path) -> bool {
         Self::reads(path)
     }
@@ -115,7 +115,7 @@ pub struct Views {
     /// The certificates.
     pub certs: Arc<Catalog>,
     /// Tags, and the nodes in maintenance.
-    pub marks: Arc<Marks>,
+    pub marks: Arc<Labels>,
 }
 
 impl Views {
@@ -137,16 +137,16 @@ impl Views {
         changed: impl Iterator<Item = &'p Path> + Clone,
     ) -> Self {
         Self {
-            roster: after(&self.roster, replica, changed.clone()),
-            access: after(&self.access, replica, changed.clone()),
-            epochs: after(&self.epochs, replica, changed.clone()),
-            certs: after(&self.certs, replica, changed.clone()),
-            marks: after(&self.marks, replica, changed),
+            roster: update_view(&self.roster, replica, changed.clone()),
+            access: update_view(&self.access, replica, changed.clone()),
+            epochs: update_view(&self.epochs, replica, changed.clone()),
+            certs: update_view(&self.certs, replica, changed.clone()),
+            marks: update_view(&self.marks, replica, changed),
         }
     }
 
     /// Returns whether all views are shared with `before`, from which they were derived.
-    pub(super) fn are(&self, before: &Self) -> bool {
+    pub(super) fn is_unchanged_from(&self, before: &Self) -> bool {
         Arc::ptr_eq(&self.roster, &before.roster)
             && Arc::ptr_eq(&self.access, &before.access)
             && Arc::ptr_eq(&self.epochs, &before.epochs)
@@ -155,7 +155,7 @@ impl Views {
     }
 }
 
-fn after<'p, V: View>(
+fn update_view<'p, V: View>(
     view: &Arc<V>,
     replica: &Replica,
     changed: impl Iterator<Item = &'p Path>,

@@ -13,13 +13,13 @@ use peerage_services::certs::{Certs, WebCertificate};
 use peerage_services::guests::Guests;
 use tokio::sync::Semaphore;
 
-use super::{Answer, Form, Reply, Serve, Sight, admit_operation};
+use super::{ApiResult, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
 
 /// Maximum number of concurrent fan-out queries. Each uses a session on every member.
-const GATHERED_MAX: usize = 8;
+const FAN_OUTS_MAX: usize = 8;
 
 /// Maximum number of concurrent backups. Each needs as much disk space as the journal.
-const BACKUPS_AT_ONCE: usize = 2;
+const BACKUPS_MAX: usize = 2;
 
 /// The services of one node that the API handlers use.
 #[derive(Clone)]
@@ -27,20 +27,20 @@ pub struct Agent {
     pub(super) node: Arc<Node>,
     pub(super) links: LinksHandle,
     pub(super) sign_in: SignIn,
-    pub(super) web: WebStanding,
+    pub(super) web: WebStatus,
     /// Applies the settings to the programs on this host.
     pub(super) programs: Programs,
     pub(super) certs: Certs,
     pub(super) guests: Guests,
     /// Limits concurrent fan-out queries to all members.
-    pub(super) gathering: Arc<Semaphore>,
+    pub(super) fan_out_permits: Arc<Semaphore>,
     /// Limits concurrent backups.
-    pub(super) backing_up: Arc<Semaphore>,
+    pub(super) backup_permits: Arc<Semaphore>,
 }
 
 /// The state of the HTTPS listener, which serves the web UI and the API.
 #[derive(Clone)]
-pub enum WebStanding {
+pub enum WebStatus {
     /// Disabled in the configuration.
     Off,
     /// Failed to start, with the reason.
@@ -60,14 +60,24 @@ impl Agent {
         node: Arc<Node>,
         links: LinksHandle,
         sign_in: SignIn,
-        web: WebStanding,
+        web: WebStatus,
         programs: Programs,
         certs: Certs,
         guests: Guests,
     ) -> Self {
-        let gathering = Arc::new(Semaphore::new(GATHERED_MAX));
-        let backing_up = Arc::new(Semaphore::new(BACKUPS_AT_ONCE));
-        Self { node, links, sign_in, web, programs, certs, guests, gathering, backing_up }
+        let gathering = Arc::new(Semaphore::new(FAN_OUTS_MAX));
+        let backing_up = Arc::new(Semaphore::new(BACKUPS_MAX));
+        Self {
+            node,
+            links,
+            sign_in,
+            web,
+            programs,
+            certs,
+            guests,
+            fan_out_permits: gathering,
+            backup_permits: backing_up,
+        }
     }
 
     /// Returns the ID of this node.
@@ -90,19 +100,19 @@ impl Agent {
     /// Authorizes an operation, then runs it.
     ///
     /// # Errors
-    /// Any error of [`admit_operation`] or of the operation.
-    pub async fn admitted<O>(&self, caller: &Caller, request: O) -> Answer<Reply<O>>
+    /// Any error of [`authorize_operation`] or of the operation.
+    pub async fn serve_authorized<O>(&self, caller: &Caller, request: O) -> ApiResult<Reply<O>>
     where
-        O: Operation<Answer: Form>,
+        O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
     {
-        admit_operation(&self.sign_in.rights().policy(), caller, &request)?;
+        authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
         self.serve(caller, request).await
     }
 
     /// Returns the visibility filter for the caller's current privileges.
-    pub(super) fn sight(&self, caller: &Caller) -> Sight {
-        Sight::new(self.sign_in.rights().policy_for(caller), Arc::new(caller.clone()))
+    pub(super) fn visibility(&self, caller: &Caller) -> VisibilityFilter {
+        VisibilityFilter::new(self.sign_in.rights().policy_for(caller), Arc::new(caller.clone()))
     }
 
     /// Returns the service that authenticates callers.
@@ -112,9 +122,9 @@ impl Agent {
 }
 
 /// Runs `work` in its own task, so that it completes even if the caller disconnects.
-pub(super) async fn to_the_end<T: Send + 'static>(
-    work: impl Future<Output = Answer<T>> + Send + 'static,
-) -> Answer<T> {
+pub(super) async fn run_to_completion<T: Send + 'static>(
+    work: impl Future<Output = ApiResult<T>> + Send + 'static,
+) -> ApiResult<T> {
     let done = tokio::spawn(work).await;
     done.unwrap_or_else(|error| {
         Err(ApiError::new(ErrorCode::Internal, format!("internal error in the agent: {error}"))

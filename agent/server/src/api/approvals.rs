@@ -10,17 +10,19 @@ use peerage_node::replica::{Views, WriteFailure};
 use tokio::sync::oneshot;
 
 use super::commit::transact;
-use super::failure::{bad_name, not_written};
-use super::settings::{for_readers, no_document};
-use super::{Agent, Answer, List, Serve, Sight, admit};
+use super::failure::{bad_name, write_error};
+use super::settings::{fields_to_api, no_document};
+use super::{Agent, ApiResult, List, Serve, VisibilityFilter, authorize};
 
 impl Serve<ListPendingApprovals> for Agent {
     async fn serve(
         &self,
         _: &Caller,
         request: ListPendingApprovals,
-    ) -> Answer<List<PendingApproval>> {
-        let Some(membership) = self.node.membership() else { return Ok(List::made(Vec::new())) };
+    ) -> ApiResult<List<PendingApproval>> {
+        let Some(membership) = self.node.membership() else {
+            return Ok(List::from_vec(Vec::new()));
+        };
         let roster = membership.roster();
         let list = move |replica: &Replica| {
             let to_api = |pending: Pending| {
@@ -31,35 +33,35 @@ impl Serve<ListPendingApprovals> for Agent {
                 PendingApproval {
                     path: pending.path.to_string(),
                     secrets,
-                    destination: for_readers(&pending.path, &pending.destination, &roster),
+                    destination: fields_to_api(&pending.path, &pending.destination, &roster),
                     etag: replica.document(&pending.path).map(|it| it.tag()).unwrap_or_default(),
                 }
             };
             Pending::all(replica, &request.prefix).into_iter().map(to_api).collect()
         };
-        Ok(List::made(membership.replica.read(list).await.map_err(not_written)?))
+        Ok(List::from_vec(membership.replica.read(list).await.map_err(write_error)?))
     }
 }
 
 impl Serve<ApproveDestination> for Agent {
-    async fn serve(&self, caller: &Caller, request: ApproveDestination) -> Answer<WriteOutcome> {
+    async fn serve(&self, caller: &Caller, request: ApproveDestination) -> ApiResult<WriteOutcome> {
         let ApproveDestination { path: named, if_match, wait, timeout } = request;
         let path = Path::setting(&named).map_err(|error| bad_name(&error))?;
         let (now_ms, name, (report, version)) =
             (self.now_ms(), path.to_string(), oneshot::channel());
-        let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
+        let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
             let document = replica.document(&path).filter(|document| document.exists());
             let document = document.ok_or_else(|| no_document(&named))?;
             let found = document.tag();
             if let Some(expected) = if_match.filter(|expected| *expected != found) {
                 let changed = WriteError::Changed { path, expected, found };
-                return Err(not_written(WriteFailure::Rule(changed)));
+                return Err(write_error(WriteFailure::Rule(changed)));
             }
             let _ = report.send((document.stamp().map(|stamp| stamp.to_string()), found));
             let Some(pending) = Pending::of(replica, &path) else { return Ok(Vec::new()) };
             for secret in &pending.secrets {
                 let right = Verb::audit(Area::Secrets).on(Resource::Setting(secret.source(&path)));
-                admit(&sight.policy, &sight.caller, right)?;
+                authorize(&sight.policy, &sight.caller, right)?;
             }
             // A failed deployment would otherwise wait for its backoff.
             let retry = path.as_str().strip_prefix(CERTS).map(|name| {
@@ -67,7 +69,8 @@ impl Serve<ApproveDestination> for Agent {
             });
             Ok(pending.approve(now_ms).into_iter().chain(retry).collect())
         };
-        let committed = transact(&self.node, &self.sight(caller), wait, timeout, decide).await?;
+        let committed =
+            transact(&self.node, &self.visibility(caller), wait, timeout, decide).await?;
         let (stamp, etag) = version.await.unwrap_or_default();
         let (changed, wait) = (committed.has_changes, committed.wait);
         Ok(WriteOutcome { path: name, stamp: stamp.unwrap_or_default(), etag, changed, wait })

@@ -3,22 +3,23 @@
 use data_encoding::BASE64;
 use peerage_api::backup::{BackupSent, MakeBackup, PART_BYTES_MAX, Restore, Restored, SendBackup};
 use peerage_api::{ApiError, ErrorCode, Named};
-use peerage_model::access::{Area, Caller, Rank, Verb, holds_everywhere};
+use peerage_model::access::{Area, Caller, Rank, Verb, is_allowed_everywhere};
 use peerage_node::node::NodeError;
 
-use super::agent::to_the_end;
-use super::failure::{member, not_turned};
-use super::{Agent, Answer, FileSent, Serve};
+use super::agent::run_to_completion;
+use super::failure::{node_error, require_membership};
+use super::{Agent, ApiResult, FileDownload, Serve};
 
 /// Privileges that a backup needs on `/` in addition to the operation's own, because it contains
 /// all settings and secrets.
-const SHOWN: [Verb; 2] = [Verb::audit(Area::Settings), Verb::audit(Area::Secrets)];
+const REQUIRED_PRIVILEGES: [Verb; 2] = [Verb::audit(Area::Settings), Verb::audit(Area::Secrets)];
 
 impl Serve<MakeBackup> for Agent {
-    async fn serve(&self, caller: &Caller, request: MakeBackup) -> Answer<FileSent> {
+    async fn serve(&self, caller: &Caller, request: MakeBackup) -> ApiResult<FileDownload> {
         let policy = self.sign_in.rights().policy();
-        if let Some(missing) =
-            SHOWN.into_iter().find(|verb| !holds_everywhere(&policy, caller, *verb))
+        if let Some(missing) = REQUIRED_PRIVILEGES
+            .into_iter()
+            .find(|verb| !is_allowed_everywhere(&policy, caller, *verb))
         {
             let message =
                 format!("a backup contains everything, and you lack the privilege {missing} on /");
@@ -36,38 +37,39 @@ impl Serve<MakeBackup> for Agent {
             return Err(ApiError::new(ErrorCode::Forbidden, message)
                 .hint("on the host: `sudo peerage backup FILE --with-identity`"));
         }
-        member(&self.node)?;
-        let turn = self.backing_up.clone().try_acquire_owned().map_err(|_| {
+        require_membership(&self.node)?;
+        let turn = self.backup_permits.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorCode::Busy, "this node is sending as many backups as it may")
                 .hint("try again when they are done")
         })?;
         let file = self.node.back_up(&caller.actor(), request.with_identity).await;
-        let file = file.map_err(not_turned)?;
+        let file = file.map_err(node_error)?;
         let metadata = file.metadata();
         let metadata =
             metadata.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string()))?;
         // The file name goes into an HTTP header, so it must be ASCII.
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
         let name: String = self.node.name().chars().filter(is_plain).collect();
-        Ok(FileSent { name: format!("{name}.peerage"), bytes: metadata.len(), file, turn })
+        Ok(FileDownload { name: format!("{name}.peerage"), bytes: metadata.len(), file, turn })
     }
 }
 
 impl Serve<SendBackup> for Agent {
-    async fn serve(&self, _: &Caller, request: SendBackup) -> Answer<BackupSent> {
-        let (node, part) = (self.node.clone(), decoded(&request.part)?);
-        let taking = async move { node.take_part(request.at, part).await.map_err(not_restored) };
-        Ok(BackupSent { bytes: to_the_end(taking).await? })
+    async fn serve(&self, _: &Caller, request: SendBackup) -> ApiResult<BackupSent> {
+        let (node, part) = (self.node.clone(), decode_part(&request.part)?);
+        let taking =
+            async move { node.receive_backup_chunk(request.at, part).await.map_err(restore_error) };
+        Ok(BackupSent { bytes: run_to_completion(taking).await? })
     }
 }
 
 impl Serve<Restore> for Agent {
-    async fn serve(&self, caller: &Caller, request: Restore) -> Answer<Restored> {
+    async fn serve(&self, caller: &Caller, request: Restore) -> ApiResult<Restored> {
         let Restore { part, at, name } = request;
-        let (node, actor, part) = (self.node.clone(), caller.actor(), decoded(&part)?);
-        to_the_end(async move {
+        let (node, actor, part) = (self.node.clone(), caller.actor(), decode_part(&part)?);
+        run_to_completion(async move {
             let restored = node.restore(name.as_deref(), at, part, actor).await;
-            let restored = restored.map_err(not_restored)?;
+            let restored = restored.map_err(restore_error)?;
             let membership = restored.membership;
             Ok(Restored {
                 datacenter: Named {
@@ -85,7 +87,7 @@ impl Serve<Restore> for Agent {
 }
 
 /// Converts a failed restore to an API error.
-fn not_restored(error: NodeError) -> ApiError {
+fn restore_error(error: NodeError) -> ApiError {
     match error {
         NodeError::AlreadyMember { .. } => {
             ApiError::new(ErrorCode::Refused, error.to_string()).hint(
@@ -93,12 +95,12 @@ fn not_restored(error: NodeError) -> ApiError {
                  --json > x`, then `peerage settings apply --file x`",
             )
         }
-        error => not_turned(error),
+        error => node_error(error),
     }
 }
 
 /// Decodes one Base64 part of an uploaded backup.
-fn decoded(part: &str) -> Answer<Vec<u8>> {
+fn decode_part(part: &str) -> ApiResult<Vec<u8>> {
     let wrong = |message: String| ApiError::new(ErrorCode::BadRequest, message);
     let bytes = BASE64.decode(part.as_bytes());
     let bytes = bytes.map_err(|error| wrong(format!("the part is not in Base64: {error}")))?;

@@ -16,7 +16,7 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use peerage_api::members::{Member, MemberState};
-use peerage_api::{ApiError, ErrorCode, HowLong, ROOT};
+use peerage_api::{ApiError, ErrorCode, HumanDuration, ROOT};
 use peerage_cluster::wire::{StreamCode, StreamKind};
 use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
 use peerage_model::access::{CallHead, Caller, Forwarded};
@@ -29,20 +29,20 @@ use tokio::io::Join;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::failure::{member, unresolved};
-use super::{Agent, Answer, members};
+use super::failure::{require_membership, resolve_error};
+use super::{Agent, ApiResult, members};
 
 /// Timeout for a node to accept a call.
-const TAKEN_WITHIN: Duration = Duration::from_secs(2);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between liveness probes of a node that is working on a call.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Timeout for the response body, once the headers have arrived.
-const BODY_WITHIN: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of members queried concurrently for one list.
-const ASKED_AT_ONCE: usize = 32;
+const FAN_OUT_CONCURRENCY: usize = 32;
 
 /// Maximum size of one member's response, in bytes.
 const LIST_BYTES_MAX: usize = 1 << 20;
@@ -68,25 +68,26 @@ pub struct OtherNode {
 }
 
 /// An outgoing call that the other node has accepted.
-pub struct There {
+pub struct OutgoingCall {
     stream: CallStream,
     node: OtherNode,
 }
 
-impl There {
+impl OutgoingCall {
     /// Sends a request and returns the response.
     ///
     /// # Errors
     /// [`ErrorCode::NodeUnreachable`] if the node stops responding or closes the stream.
-    pub async fn ask<B>(self, request: Request<B>) -> Answer<Response<Incoming>>
+    pub async fn send<B>(self, request: Request<B>) -> ApiResult<Response<Incoming>>
     where
         B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
     {
         let Self { stream, node } = self;
         let broken = |error: &hyper::Error| {
             let message = format!("the connection with {} broke: {error}", node.name);
-            ApiError::new(ErrorCode::NodeUnreachable, message)
-                .hint("it is unknown whether the request was carried out: check when the node is back")
+            ApiError::new(ErrorCode::NodeUnreachable, message).hint(
+                "it is unknown whether the request was carried out: check when the node is back",
+            )
         };
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
@@ -94,7 +95,7 @@ impl There {
         tokio::spawn(connection);
         let response = tokio::select! {
             response = sender.send_request(request) => response.map_err(|error| broken(&error))?,
-            silent = node.falls_silent() => return Err(silent),
+            silent = node.wait_until_unresponsive() => return Err(silent),
         };
         Ok(response)
     }
@@ -102,8 +103,8 @@ impl There {
     /// POSTs a JSON body to an API path and parses the response.
     ///
     /// # Errors
-    /// The error that the node returns, or any error of [`ask`](Self::ask).
-    pub(super) async fn post<T: DeserializeOwned>(self, path: &str, body: &Value) -> Answer<T> {
+    /// The error that the node returns, or any error of [`send`](Self::send).
+    pub(super) async fn post<T: DeserializeOwned>(self, path: &str, body: &Value) -> ApiResult<T> {
         let name = self.node.name.clone();
         let failed = |code, error: &dyn Display| {
             ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
@@ -113,10 +114,10 @@ impl There {
             .header(CONTENT_TYPE, "application/json");
         let request = request.body(Full::<Bytes>::from(body.to_string()));
         let (head, body) = self
-            .ask(request.map_err(|error| failed(ErrorCode::Internal, &error))?)
+            .send(request.map_err(|error| failed(ErrorCode::Internal, &error))?)
             .await?
             .into_parts();
-        let body = timeout(BODY_WITHIN, Limited::new(body, LIST_BYTES_MAX).collect()).await;
+        let body = timeout(BODY_TIMEOUT, Limited::new(body, LIST_BYTES_MAX).collect()).await;
         let body = body.map_err(|late| failed(ErrorCode::NodeUnreachable, &late))?;
         let body = body.map_err(|error| failed(ErrorCode::NodeUnreachable, &error))?.to_bytes();
         let unreadable = |error: serde_json::Error| failed(ErrorCode::Failed, &error);
@@ -129,14 +130,15 @@ impl There {
 
 impl OtherNode {
     /// Waits until the node stops responding to probes, then returns the error for the caller.
-    async fn falls_silent(&self) -> ApiError {
+    async fn wait_until_unresponsive(&self) -> ApiError {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            if !self.mesh.answers(self.id, TAKEN_WITHIN).await {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            if !self.mesh.is_responsive(self.id, ACCEPT_TIMEOUT).await {
                 let message = format!("{} took the call, and does not answer any more", self.name);
-                return ApiError::new(ErrorCode::NodeUnreachable, message)
-                    .hint("it is unknown whether the request was carried out: check when the node is \
-                         back");
+                return ApiError::new(ErrorCode::NodeUnreachable, message).hint(
+                    "it is unknown whether the request was carried out: check when the node is \
+                         back",
+                );
             }
         }
     }
@@ -147,17 +149,17 @@ impl Agent {
     ///
     /// # Errors
     /// The node does not exist or is no longer a member.
-    pub fn named(&self, node: &str) -> Answer<Target> {
+    pub fn resolve_target(&self, node: &str) -> ApiResult<Target> {
         let Some(membership) = self.node.membership() else {
             let own = self.node.name().eq_ignore_ascii_case(node) || self.id() == node;
             return if own {
                 Ok(Target::Here)
             } else {
-                Err(member(&self.node).err().unwrap_or_else(gone))
+                Err(require_membership(&self.node).err().unwrap_or_else(just_joined_error))
             };
         };
         let roster = membership.roster();
-        let wanted = roster.resolve(node).map_err(|error| unresolved(&error))?;
+        let wanted = roster.resolve(node).map_err(|error| resolve_error(&error))?;
         if wanted.id == membership.me {
             return Ok(Target::Here);
         }
@@ -174,33 +176,34 @@ impl Agent {
     ///
     /// # Errors
     /// The node does not respond or declines the call, or the call has already been forwarded once.
-    pub async fn call(&self, caller: &Caller, node: OtherNode) -> Answer<There> {
+    pub async fn call(&self, caller: &Caller, node: OtherNode) -> ApiResult<OutgoingCall> {
         let OtherNode { name, id, mesh } = &node;
-        let asker = self.sign_in.rights().policy().asker(caller).ok_or_else(|| {
-            let message = "this call came through another node, and is forwarded no further";
-            ApiError::new(ErrorCode::Refused, message).hint(format!("ask {name} directly"))
-        })?;
+        let asker =
+            self.sign_in.rights().policy().identity_to_forward(caller).ok_or_else(|| {
+                let message = "this call came through another node, and is forwarded no further";
+                ApiError::new(ErrorCode::Refused, message).hint(format!("ask {name} directly"))
+            })?;
         let head = CallHead { asker };
-        match timeout(TAKEN_WITHIN, open(mesh, *id, &head)).await {
-            Ok(Ok(stream)) => Ok(There { stream, node }),
-            Ok(Err(Untaken::Older)) => {
+        match timeout(ACCEPT_TIMEOUT, open(mesh, *id, &head)).await {
+            Ok(Ok(stream)) => Ok(OutgoingCall { stream, node }),
+            Ok(Err(CallOpenError::Unsupported)) => {
                 let message = format!(
                     "{name} runs an older version, which does not take this call through another node"
                 );
                 Err(ApiError::new(ErrorCode::Refused, message)
                     .hint(format!("ask it on its own host, or update {name}")))
             }
-            Ok(Err(Untaken::Busy)) => {
+            Ok(Err(CallOpenError::Busy)) => {
                 let message = format!("{name} has reached its limit of forwarded calls");
                 Err(ApiError::new(ErrorCode::Busy, message).hint("try again in a moment"))
             }
-            Ok(Err(Untaken::Failed)) | Err(_) => Err(self.unanswered(id, name)),
+            Ok(Err(CallOpenError::Failed)) | Err(_) => Err(self.unreachable_error(id, name)),
         }
     }
 
     /// Like [`call`](Self::call), but takes a node ID.
-    pub(super) async fn reach(&self, caller: &Caller, id: NodeId) -> Answer<There> {
-        let membership = member(&self.node)?;
+    pub(super) async fn call_by_id(&self, caller: &Caller, id: NodeId) -> ApiResult<OutgoingCall> {
+        let membership = require_membership(&self.node)?;
         let (name, mesh) = (membership.roster().name_of(&id), membership.mesh.clone());
         self.call(caller, OtherNode { name, id, mesh }).await
     }
@@ -209,7 +212,7 @@ impl Agent {
     /// `caller`. Each item is paired with the ID of the member that returned it.
     ///
     /// Members that do not respond in time are omitted. A forwarded call queries no members.
-    pub(super) async fn listed_by_others<T: DeserializeOwned>(
+    pub(super) async fn list_from_members<T: DeserializeOwned>(
         &self,
         caller: &Caller,
         path: &str,
@@ -218,7 +221,7 @@ impl Agent {
         if matches!(caller, Caller::Forwarded(_)) {
             return Vec::new();
         }
-        let Ok(Ok(_turn)) = timeout(TAKEN_WITHIN, self.gathering.acquire()).await else {
+        let Ok(Ok(_permit)) = timeout(ACCEPT_TIMEOUT, self.fan_out_permits.acquire()).await else {
             return Vec::new();
         };
         let own = self.node.id().to_string();
@@ -226,42 +229,42 @@ impl Agent {
         let others = others.filter(|member| member.state == MemberState::Alive && member.id != own);
         let others = others.filter(wanted);
         let asked = others.map(|member| async move {
-            let listed = self.listed(caller, &member.id, path).await;
+            let listed = self.list_from_member(caller, &member.id, path).await;
             listed
                 .map(|things| things.into_iter().map(|thing| (member.id.clone(), thing)).collect())
         });
-        let answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
-        let answers = answers.take_until(sleep(TAKEN_WITHIN));
-        let lists: Vec<Answer<Vec<(String, T)>>> = answers.collect().await;
+        let answers = stream::iter(asked).buffer_unordered(FAN_OUT_CONCURRENCY);
+        let answers = answers.take_until(sleep(ACCEPT_TIMEOUT));
+        let lists: Vec<ApiResult<Vec<(String, T)>>> = answers.collect().await;
         lists.into_iter().flatten().flatten().collect()
     }
 
-    async fn listed<T: DeserializeOwned>(
+    async fn list_from_member<T: DeserializeOwned>(
         &self,
         caller: &Caller,
         node: &str,
         path: &str,
-    ) -> Answer<Vec<T>> {
-        let Target::There(node) = self.named(node)? else { return Ok(Vec::new()) };
+    ) -> ApiResult<Vec<T>> {
+        let Target::There(node) = self.resolve_target(node)? else { return Ok(Vec::new()) };
         let there = self.call(caller, node).await?;
         let failed = |error: &dyn Display| ApiError::new(ErrorCode::Failed, error.to_string());
         let request = Request::get(format!("{ROOT}{path}")).header(HOST, "localhost");
         let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
-        let answer = there.ask(request).await?;
+        let answer = there.send(request).await?;
         let body = Limited::new(answer.into_body(), LIST_BYTES_MAX).collect().await;
         let body = body.map_err(|error| failed(&error))?.to_bytes();
         serde_json::from_slice(&body).map_err(|error| failed(&error))
     }
 
     /// Builds the error for an unresponsive node, with its state and when it was last seen.
-    fn unanswered(&self, id: &NodeId, name: &str) -> ApiError {
+    fn unreachable_error(&self, id: &NodeId, name: &str) -> ApiError {
         let id = id.to_string();
         let known = members::members(&self.node).into_iter().find(|member| member.id == id);
         let mut message = format!("{name} does not answer");
         if let Some(known) = &known {
             message += &format!("; this node sees it {}", known.state);
             if let Some(seen_s) = known.seen_s {
-                let ago = HowLong::ms((seen_s * 1000.0) as u64);
+                let ago = HumanDuration::ms((seen_s * 1000.0) as u64);
                 message += &format!(", and heard from it {ago} ago");
             }
             if let Some(why) = &known.message {
@@ -273,36 +276,36 @@ impl Agent {
     }
 }
 
-fn gone() -> ApiError {
+fn just_joined_error() -> ApiError {
     ApiError::new(ErrorCode::Refused, "this node has just joined a Data Center").hint("ask again")
 }
 
 /// Why a node did not accept a call.
-enum Untaken {
+enum CallOpenError {
     /// The node's version does not support this kind of call or caller.
-    Older,
+    Unsupported,
     /// The node is at its limit of concurrent calls.
     Busy,
     /// The connection failed.
     Failed,
 }
 
-async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, Untaken> {
+async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, CallOpenError> {
     let opened = mesh.open(node, StreamKind::Call).await;
-    let (mut send, mut recv) = opened.map_err(|_| Untaken::Failed)?;
+    let (mut send, mut recv) = opened.map_err(|_| CallOpenError::Failed)?;
     // If the peer declines, the write may fail first. The read then returns the reason.
     let _ = write_frame(&mut send, &head.encode(), CallHead::BYTES_MAX).await;
     match read_frame(&mut recv, CallHead::BYTES_MAX).await {
         Ok(Some(_)) => Ok(tokio::io::join(recv, send)),
         Err(FrameError::Stream(error)) => Err(match error.downcast::<quinn::ReadError>() {
             Ok(quinn::ReadError::Reset(code)) => match StreamCode::from(code.into_inner()) {
-                StreamCode::UnknownKind | StreamCode::Unknown => Untaken::Older,
-                StreamCode::Busy => Untaken::Busy,
-                _ => Untaken::Failed,
+                StreamCode::UnknownKind | StreamCode::Unknown => CallOpenError::Unsupported,
+                StreamCode::Busy => CallOpenError::Busy,
+                _ => CallOpenError::Failed,
             },
-            _ => Untaken::Failed,
+            _ => CallOpenError::Failed,
         }),
-        _ => Err(Untaken::Failed),
+        _ => Err(CallOpenError::Failed),
     }
 }
 
@@ -310,10 +313,10 @@ async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, 
 pub struct Calls(mpsc::Receiver<Session>);
 
 /// A forwarded call whose header has not been read yet.
-pub struct Arrived(Session);
+pub struct IncomingCall(Session);
 
 /// A forwarded call that this node has accepted.
-pub struct Taken {
+pub struct AcceptedCall {
     /// The original caller, and the member that forwarded the call.
     pub caller: Caller,
     /// The forwarding member.
@@ -329,14 +332,14 @@ impl Calls {
     }
 
     /// Waits for the next call. Returns `None` once the channel is closed.
-    pub async fn next(&mut self) -> Option<Arrived> {
-        self.0.recv().await.map(Arrived)
+    pub async fn next(&mut self) -> Option<IncomingCall> {
+        self.0.recv().await.map(IncomingCall)
     }
 }
 
-impl Arrived {
+impl IncomingCall {
     /// Declines the call because this node is at capacity.
-    pub fn turn_away(self) {
+    pub fn decline_busy(self) {
         self.decline(StreamCode::Busy);
     }
 
@@ -350,7 +353,7 @@ impl Arrived {
 
     /// Reads the call header and acknowledges the call. Returns `None` if no valid header arrives
     /// in time.
-    pub async fn take(self) -> Option<Taken> {
+    pub async fn accept(self) -> Option<AcceptedCall> {
         let Session { from, mut send, mut recv } = self.0;
         let taking = async {
             let head = read_frame(&mut recv, CallHead::BYTES_MAX).await.ok()??;
@@ -363,7 +366,7 @@ impl Arrived {
             write_frame(&mut send, &[], CallHead::BYTES_MAX).await.ok()?;
             Some(Caller::Forwarded(Forwarded { by: from, asker }))
         };
-        let caller = timeout(TAKEN_WITHIN, taking).await.ok()??;
-        Some(Taken { caller, by: from, stream: tokio::io::join(recv, send) })
+        let caller = timeout(ACCEPT_TIMEOUT, taking).await.ok()??;
+        Some(AcceptedCall { caller, by: from, stream: tokio::io::join(recv, send) })
     }
 }

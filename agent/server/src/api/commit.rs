@@ -6,16 +6,16 @@ use std::time::Duration;
 use peerage_api::settings::WriteOutcome;
 use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 use peerage_cluster::roster::{Member, Roster};
-use peerage_crdt::{Replica, Written};
+use peerage_crdt::{EditOutcome, Replica};
 use peerage_model::access::Policy;
-use peerage_node::membership::{Members, stalled};
+use peerage_node::membership::{Members, describe_black_hole};
 use peerage_node::node::Node;
-use peerage_node::replica::{Acknowledged, Edits, Untransacted, Views};
+use peerage_node::replica::{AcknowledgedWrite, Edits, TransactionError, Views};
 use tokio::time::Instant;
 
-use super::failure::member;
+use super::failure::require_membership;
 use super::members::lag;
-use super::{Answer, Sight};
+use super::{ApiResult, VisibilityFilter};
 
 /// Default timeout of `--wait`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(10);
@@ -27,9 +27,9 @@ const COMMITS_MAX: usize = 64;
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// The result of a commit.
-pub(super) struct Committed {
+pub(super) struct CommitOutcome {
     /// The outcome of each edit, without those of reserved paths.
-    pub(super) written: Vec<Written>,
+    pub(super) written: Vec<EditOutcome>,
     /// Whether anything changed, reserved paths included.
     pub(super) has_changes: bool,
     pub(super) wait: WaitOutcome,
@@ -39,12 +39,12 @@ pub(super) struct Committed {
 /// specifies. `decide` receives the permissions as of the transaction.
 pub(super) async fn transact(
     node: &Node,
-    sight: &Sight,
+    sight: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
-    decide: impl FnOnce(&Replica, &Views, &Sight) -> Answer<Edits> + Send + 'static,
-) -> Answer<Committed> {
-    let membership = member(node)?;
+    decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
+) -> ApiResult<CommitOutcome> {
+    let membership = require_membership(node)?;
     let of = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
     if wait.needed(of) > of.max(1) {
         let message = format!("there are {of} nodes: a write cannot be on {wait} of them");
@@ -54,39 +54,42 @@ pub(super) async fn transact(
     let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
     let deadline = Instant::now() + deadline;
     let asked = wait != Wait::Local;
-    let Sight { policy, caller } = sight.clone();
+    let VisibilityFilter { policy, caller } = sight.clone();
     let decide = move |replica: &Replica, views: &Views| {
         let policy =
             Policy { roster: views.roster.clone(), access: views.access.clone(), ..policy };
-        Ok(((), decide(replica, views, &Sight::new(policy, caller))?))
+        Ok(((), decide(replica, views, &VisibilityFilter::new(policy, caller))?))
     };
     let transacted = membership.replica.transact(actor, asked, decide).await;
-    let ((), Acknowledged { mut written, receipts }) = transacted.map_err(|error| match error {
-        Untransacted::Decided(error) => error,
-        Untransacted::Failed(failure) => sight.write_error(failure),
-    })?;
+    let ((), AcknowledgedWrite { mut written, receipts }) =
+        transacted.map_err(|error| match error {
+            TransactionError::Decided(error) => error,
+            TransactionError::Failed(failure) => sight.write_error(failure),
+        })?;
     let has_changes = written.iter().any(|written| written.change.is_some());
     written.retain(|written| !written.path.is_reserved());
     let reached = match &receipts {
         // A write that changes nothing is on all nodes already.
-        Some(receipts) if receipts.is_empty() => everywhere(&membership.roster(), wait),
-        Some(receipts) => reached(&membership.members, node, sight, wait, deadline, receipts).await,
-        None => here_alone(&membership.roster(), wait),
+        Some(receipts) if receipts.is_empty() => outcome_on_all_nodes(&membership.roster(), wait),
+        Some(receipts) => {
+            wait_for_replication(&membership.members, node, sight, wait, deadline, receipts).await
+        }
+        None => local_outcome(&membership.roster(), wait),
     };
-    Ok(Committed { written, has_changes, wait: reached })
+    Ok(CommitOutcome { written, has_changes, wait: reached })
 }
 
 /// Commits repeatedly until the closure from `next` changes nothing. Returns the number of commits
 /// and the replication status of the last one, or `None` if there was nothing to write.
 pub(super) async fn transact_all<D>(
     node: &Node,
-    sight: &Sight,
+    sight: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
     next: impl Fn() -> D,
-) -> Answer<Option<(usize, WaitOutcome)>>
+) -> ApiResult<Option<(usize, WaitOutcome)>>
 where
-    D: FnOnce(&Replica, &Views, &Sight) -> Answer<Edits> + Send + 'static,
+    D: FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
 {
     let mut done = None;
     for commits in 1..=COMMITS_MAX {
@@ -100,8 +103,8 @@ where
 }
 
 pub(super) fn outcome_of_one(
-    Committed { mut written, wait, .. }: Committed,
-) -> Answer<WriteOutcome> {
+    CommitOutcome { mut written, wait, .. }: CommitOutcome,
+) -> ApiResult<WriteOutcome> {
     let written = written.pop();
     let written =
         written.ok_or_else(|| ApiError::new(ErrorCode::Internal, "nothing was written"))?;
@@ -114,7 +117,7 @@ pub(super) fn outcome_of_one(
     })
 }
 
-fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
+fn outcome_on_all_nodes(roster: &Roster, wait: Wait) -> WaitOutcome {
     let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     WaitOutcome {
         wanted: wait,
@@ -127,20 +130,20 @@ fn everywhere(roster: &Roster, wait: Wait) -> WaitOutcome {
 }
 
 /// Returns the replication status of a write for which no receipts were requested.
-pub(super) fn here_alone(roster: &Roster, wait: Wait) -> WaitOutcome {
+pub(super) fn local_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
     let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     let met = wait.needed(of) <= 1;
     WaitOutcome { wanted: wait, reached: 1, of, met, missing: Vec::new(), reasons: Vec::new() }
 }
 
 /// Waits until a write has reached the requested number of nodes, or until the deadline.
-async fn reached(
+async fn wait_for_replication(
     members: &Members,
     node: &Node,
-    sight: &Sight,
+    sight: &VisibilityFilter,
     wait: Wait,
     deadline: Instant,
-    receipts: &peerage_node::replica::receipts::Expected,
+    receipts: &peerage_node::replica::receipts::PendingReceipts,
 ) -> WaitOutcome {
     let (me, roster) = (members.me, members.roster());
     let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
@@ -149,13 +152,13 @@ async fn reached(
         1 + u32::try_from(members.count()).unwrap_or(u32::MAX - 1)
     };
     let needed = wait.needed(of);
-    let nodes = receipts.until(deadline, |nodes| count(nodes) >= needed).await;
+    let nodes = receipts.wait_until(deadline, |nodes| count(nodes) >= needed).await;
     let reached = count(&nodes);
     let absent = roster.current().filter(|m| m.id != me && !nodes.contains(&m.id));
     let absent: Vec<_> = absent.collect();
     let lag = if reached < needed { lag(node, sight.notice_filter()) } else { Vec::new() };
     let reason = |member: &&Member| {
-        if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(stalled) {
+        if let Some(why) = node.mesh().peer(member.id).as_ref().and_then(describe_black_hole) {
             return Some(format!("{} is {why}", member.name));
         }
         let why = lag.iter().find(|one| one.name == member.name)?.message.as_ref()?;

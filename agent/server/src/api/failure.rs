@@ -5,29 +5,29 @@ use std::sync::Arc;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::invitation::TokenError;
 use peerage_cluster::roster::ResolveError;
-use peerage_crdt::{Full, NameError, WriteError};
+use peerage_crdt::{NameError, QuotaExceeded, WriteError};
 use peerage_node::admission::join::JoinError;
-use peerage_node::backup::{BackupError, Unreadable};
-use peerage_node::feed::NoPlace;
+use peerage_node::backup::{BackupError, BackupReadError};
+use peerage_node::feed::InvalidCursorError;
 use peerage_node::membership::Membership;
-use peerage_node::membership::timekeeping::CLOCK_HINT;
-use peerage_node::node::{MeetError, NAMELESS_HINT, Node, NodeError, TWIN_HINT};
-use peerage_node::replica::{Untransacted, WriteFailure};
+use peerage_node::membership::clock_skew::CLOCK_HINT;
+use peerage_node::node::{DUPLICATE_IDENTITY_HINT, NAMELESS_HINT, Node, NodeError, ReconnectError};
+use peerage_node::replica::{TransactionError, WriteFailure};
 use peerage_store::StoreError;
 
 /// Returns the node's membership, for operations that need a cluster.
 ///
 /// # Errors
 /// The node is not in a cluster.
-pub(super) fn member(node: &Node) -> Result<Arc<Membership>, ApiError> {
-    node.membership().ok_or_else(|| match node.notice().filter(|_| node.has_twin()) {
+pub(super) fn require_membership(node: &Node) -> Result<Arc<Membership>, ApiError> {
+    node.membership().ok_or_else(|| match node.notice().filter(|_| node.has_duplicate_identity()) {
         Some(notice) => ApiError::new(ErrorCode::Refused, notice.message).hint(notice.hint),
-        None => standalone(),
+        None => standalone_error(),
     })
 }
 
 /// Returns the error for a node that is not in a cluster.
-pub(super) fn standalone() -> ApiError {
+pub(super) fn standalone_error() -> ApiError {
     ApiError::new(ErrorCode::Refused, "this node is in no Data Center")
         .hint("create a cluster (`peerage create NAME`) or join one (`peerage join`) first")
 }
@@ -42,7 +42,7 @@ pub(super) fn bad_name(error: &NameError) -> ApiError {
     ApiError::new(code, error.to_string())
 }
 
-pub(super) fn unresolved(error: &ResolveError) -> ApiError {
+pub(super) fn resolve_error(error: &ResolveError) -> ApiError {
     let code = match error {
         ResolveError::Nobody(_) => ErrorCode::NotFound,
         ResolveError::Ambiguous { .. } => ErrorCode::BadRequest,
@@ -50,19 +50,19 @@ pub(super) fn unresolved(error: &ResolveError) -> ApiError {
     ApiError::new(code, error.to_string()).hint("`peerage members` lists names and ids")
 }
 
-pub(super) fn no_place(error: &NoPlace) -> ApiError {
+pub(super) fn feed_position_error(error: &InvalidCursorError) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, error.to_string())
         .hint("reload the state, then follow without an id")
 }
 
-pub(super) fn not_transacted(why: Untransacted<ApiError>) -> ApiError {
+pub(super) fn transaction_error(why: TransactionError<ApiError>) -> ApiError {
     match why {
-        Untransacted::Decided(error) => error,
-        Untransacted::Failed(failure) => not_written(failure),
+        TransactionError::Decided(error) => error,
+        TransactionError::Failed(failure) => write_error(failure),
     }
 }
 
-pub(super) fn not_written(failure: WriteFailure) -> ApiError {
+pub(super) fn write_error(failure: WriteFailure) -> ApiError {
     let message = failure.to_string();
     match failure {
         WriteFailure::Rule(rule) => {
@@ -80,7 +80,7 @@ pub(super) fn not_written(failure: WriteFailure) -> ApiError {
                     (ErrorCode::TooLarge, "write less, or split it into several documents")
                 }
                 WriteError::Full(full) => {
-                    return ApiError::new(ErrorCode::Full, message).hint(way_out(&full));
+                    return ApiError::new(ErrorCode::Full, message).hint(quota_hint(&full));
                 }
             };
             ApiError::new(code, message).hint(hint)
@@ -93,32 +93,32 @@ pub(super) fn not_written(failure: WriteFailure) -> ApiError {
 }
 
 /// Converts an unusable backup to an API error.
-pub fn not_read(error: &BackupError) -> ApiError {
+pub fn backup_error(error: &BackupError) -> ApiError {
     let message = error.to_string();
     let other = "take another backup; `peerage backup FILE` makes one on any node that runs";
     let (code, hint) = match error {
-        BackupError::Unreadable(Unreadable::Missing(_)) => (
+        BackupError::Unreadable(BackupReadError::Missing(_)) => (
             ErrorCode::NotFound,
             "name a file that `peerage backup` wrote, or a subdirectory of `backup` in a data \
              directory",
         ),
-        BackupError::Unreadable(Unreadable::Format { .. }) => (
+        BackupError::Unreadable(BackupReadError::Format { .. }) => (
             ErrorCode::Refused,
             "install the version of peerage that made it, restore it there, and upgrade then",
         ),
-        BackupError::Unreadable(Unreadable::Failed { error, .. })
+        BackupError::Unreadable(BackupReadError::Failed { error, .. })
             if error.kind() == std::io::ErrorKind::PermissionDenied =>
         {
             (ErrorCode::Forbidden, "run this as root (sudo)")
         }
-        BackupError::Unreadable(Unreadable::Failed { .. }) => (ErrorCode::Failed, other),
+        BackupError::Unreadable(BackupReadError::Failed { .. }) => (ErrorCode::Failed, other),
         _ => (ErrorCode::Refused, other),
     };
     ApiError::new(code, message).hint(hint)
 }
 
 /// Returns a hint on how to free quota.
-fn way_out(full: &Full) -> String {
+fn quota_hint(full: &QuotaExceeded) -> String {
     if full.path.is_reserved() {
         return "members can be removed, and whatever is there can be changed; nothing can be \
                 added"
@@ -134,26 +134,27 @@ fn way_out(full: &Full) -> String {
 }
 
 /// Converts an error from a node's lifecycle, such as create, join or leave, to an API error.
-pub fn not_turned(error: NodeError) -> ApiError {
+pub fn node_error(error: NodeError) -> ApiError {
     let message = error.to_string();
     match error {
         NodeError::AlreadyMember { .. } => ApiError::new(ErrorCode::Refused, message)
             .hint("`peerage leave` first, if it is to belong to another"),
         NodeError::Turning => ApiError::new(ErrorCode::Busy, message).hint("ask again in a moment"),
-        NodeError::Twin(_) => ApiError::new(ErrorCode::Refused, message).hint(TWIN_HINT),
+        NodeError::Twin(_) => {
+            ApiError::new(ErrorCode::Refused, message).hint(DUPLICATE_IDENTITY_HINT)
+        }
         NodeError::StillMember { .. } => ApiError::new(ErrorCode::Refused, message)
             .hint("`peerage leave` first; then reset its identity, if that is still wanted"),
         NodeError::Loss(loss) => ApiError::new(ErrorCode::NeedsForce, message).hint(loss.hint()),
-        NodeError::OtherPart { .. } => {
-            ApiError::new(ErrorCode::Refused, message).hint("send the backup again from the beginning")
-        }
-        NodeError::Backup(error) => not_read(&error),
+        NodeError::OtherPart { .. } => ApiError::new(ErrorCode::Refused, message)
+            .hint("send the backup again from the beginning"),
+        NodeError::Backup(error) => backup_error(&error),
         NodeError::NoIdentity => ApiError::new(ErrorCode::Refused, message).hint(
             "`peerage backup FILE --with-identity` puts them in; without them, `peerage restore \
              FILE` creates a new cluster",
         ),
         NodeError::NoKeyPlace => ApiError::new(ErrorCode::Refused, message),
-        NodeError::Standalone => standalone(),
+        NodeError::Standalone => standalone_error(),
         NodeError::Nameless(_) => ApiError::new(ErrorCode::Refused, message).hint(NAMELESS_HINT),
         NodeError::Name(_) => ApiError::new(ErrorCode::BadRequest, message),
         NodeError::Token(TokenError::Password) => ApiError::new(ErrorCode::Refused, message)
@@ -178,20 +179,24 @@ pub fn not_turned(error: NodeError) -> ApiError {
         }
         NodeError::Join(JoinError::Newer(_)) => ApiError::new(ErrorCode::Refused, message)
             .hint("install that version on this host, then paste the same string again"),
-        NodeError::Meet(MeetError::Refused { .. }) => ApiError::new(ErrorCode::Refused, message)
-            .hint("see `peerage status` on both nodes for details"),
-        NodeError::Meet(MeetError::OnlyItself) => ApiError::new(ErrorCode::Refused, message)
+        NodeError::Meet(ReconnectError::Refused { .. }) => {
+            ApiError::new(ErrorCode::Refused, message)
+                .hint("see `peerage status` on both nodes for details")
+        }
+        NodeError::Meet(ReconnectError::OnlyItself) => ApiError::new(ErrorCode::Refused, message)
             .hint("`peerage invite` on one of the others prints what to paste here"),
-        NodeError::Meet(MeetError::Unreachable(_)) => ApiError::new(ErrorCode::Failed, message)
-            .hint(
+        NodeError::Meet(ReconnectError::Unreachable(_)) => {
+            ApiError::new(ErrorCode::Failed, message).hint(
                 "check that one of these hosts is up and accepts UDP on that port, or make new \
                  Join Information on a member that is (`peerage invite`)",
-            ),
-        NodeError::Write(failure) => not_written(failure),
-        NodeError::Rule(rule) => not_written(rule.into()),
-        NodeError::PutAside(_) => ApiError::new(ErrorCode::Failed, message)
-            .hint("it is retried before this node creates or joins a cluster, and when the agent \
-                 starts"),
+            )
+        }
+        NodeError::Write(failure) => write_error(failure),
+        NodeError::Rule(rule) => write_error(rule.into()),
+        NodeError::PutAside(_) => ApiError::new(ErrorCode::Failed, message).hint(
+            "it is retried before this node creates or joins a cluster, and when the agent \
+                 starts",
+        ),
         NodeError::Store(error @ StoreError::Damaged(_)) => {
             ApiError::new(ErrorCode::Failed, message).hint(error.remedy())
         }

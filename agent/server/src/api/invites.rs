@@ -17,11 +17,11 @@ use peerage_node::node::Node;
 use peerage_node::replica::Views;
 use peerage_types::address::Address;
 use peerage_types::id::InviteId;
-use peerage_types::links::{best_of, promoted};
-use peerage_types::time::HowLong;
+use peerage_types::links::{best_of, move_to_front};
+use peerage_types::time::HumanDuration;
 
-use super::failure::{member, not_transacted, not_written};
-use super::{Agent, Answer, List, Serve, members};
+use super::failure::{require_membership, transaction_error, write_error};
+use super::{Agent, ApiResult, List, Serve, members};
 
 /// Default lifetime of an invitation, in seconds.
 const TTL_DEFAULT_S: u64 = 24 * 3600;
@@ -37,7 +37,7 @@ const OPEN: &str = "open";
 const PATTERN_BYTES_MAX: usize = 128;
 
 impl Serve<CreateInvite> for Agent {
-    async fn serve(&self, caller: &Caller, request: CreateInvite) -> Answer<CreatedInvite> {
+    async fn serve(&self, caller: &Caller, request: CreateInvite) -> ApiResult<CreatedInvite> {
         create(&self.node, &self.links.own(), caller, request).await
     }
 }
@@ -47,8 +47,8 @@ async fn create(
     links: &OwnLinks,
     caller: &Caller,
     request: CreateInvite,
-) -> Answer<CreatedInvite> {
-    let membership = member(node)?;
+) -> ApiResult<CreatedInvite> {
+    let membership = require_membership(node)?;
     let CreateInvite { ttl, uses, node_name, strict, no_secret } = request;
     let bad = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
     if node_name.as_ref().is_some_and(|p| p.is_empty() || p.len() > PATTERN_BYTES_MAX) {
@@ -59,7 +59,7 @@ async fn create(
         return Err(bad("an invitation of no duration admits nobody"));
     }
     let roster = membership.roster();
-    if let Some(why) = members::own_unaccepted(&membership.me, &roster) {
+    if let Some(why) = members::local_unaccepted_reason(&membership.me, &roster) {
         let message = format!("this node may not admit other nodes yet: {why}");
         return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
             "make the Join Information on another member, or have this one accepted there: `peerage \
@@ -84,13 +84,13 @@ async fn create(
         node_name,
         strict,
     };
-    let terms = within_bounds(terms);
+    let terms = trim_seeds_to_fit(terms);
     let Terms { invite, expires_ms, .. } = terms;
     let invitation = Invitation::issue(terms, node.key());
     let actor = caller.actor();
-    let edit = Roster::inviting(&invitation);
+    let edit = Roster::invite_edit(&invitation);
     let written = membership.replica.write(invite_path(&invite), edit, actor, false).await;
-    written.map_err(not_written)?;
+    written.map_err(write_error)?;
     let password = no_secret.then(|| secret.password());
     let secret = (!no_secret).then_some(secret);
     let token = JoinInformation { invitation, secret }.to_string();
@@ -98,7 +98,7 @@ async fn create(
         id: invite.to_string(),
         expires: rfc3339(expires_ms),
         password,
-        command: match uses.outlives_one() {
+        command: match uses.is_reusable() {
             false => format!("peerage join {token}"),
             true => "peerage join".to_owned(),
         },
@@ -127,7 +127,7 @@ fn seeds(
     let others = members.alive().into_iter().filter_map(|id| {
         let met = node.mesh().peer(id).and_then(|peer| peer.path.address());
         let met: Vec<IpAddr> = met.map(|address| address.ip()).into_iter().collect();
-        let addresses = best(&promoted(&roster.member(&id)?.places(), &met));
+        let addresses = best(&move_to_front(&roster.member(&id)?.all_addresses(), &met));
         Some(Seed { node: id, addresses })
     });
     let count = if strict { 0 } else { SEEDS_MAX - 1 };
@@ -136,7 +136,7 @@ fn seeds(
 
 /// Drops seeds other than this node until the terms fit the size limit. Long names leave less space
 /// for seeds.
-fn within_bounds(mut terms: Terms) -> Terms {
+fn trim_seeds_to_fit(mut terms: Terms) -> Terms {
     while !terms.fit() && terms.seeds.len() > 1 {
         terms.seeds.pop();
     }
@@ -151,7 +151,7 @@ fn own_addresses(node: &Node, links: &OwnLinks) -> Vec<Address> {
             let peers = node.mesh().peers().into_iter();
             let met = peers.filter(|peer| !peer.dialled).filter_map(|peer| peer.local);
             let first: Vec<IpAddr> = default_route_addresses().into_iter().chain(met).collect();
-            promoted(&links.addresses(), &first)
+            move_to_front(&links.addresses(), &first)
         }
         _ => links.addresses(),
     }
@@ -189,8 +189,8 @@ fn warnings(links: &OwnLinks, seeds: &[Seed]) -> Vec<String> {
 }
 
 impl Serve<ListInvites> for Agent {
-    async fn serve(&self, _: &Caller, _: ListInvites) -> Answer<List<Invite>> {
-        Ok(List::made(list(&self.node)))
+    async fn serve(&self, _: &Caller, _: ListInvites) -> ApiResult<List<Invite>> {
+        Ok(List::from_vec(list(&self.node)))
     }
 }
 
@@ -200,11 +200,11 @@ fn list(node: &Node) -> Vec<Invite> {
     let mut records: Vec<_> = roster.invites().collect();
     let issued_ms = |record: &InviteRecord| record.terms.as_ref().map(|terms| terms.issued_ms);
     records.sort_by_key(|record| std::cmp::Reverse((issued_ms(record), record.id)));
-    records.into_iter().map(|record| shown(record, &roster, node.now().wall_ms)).collect()
+    records.into_iter().map(|record| invite_to_api(record, &roster, node.now().wall_ms)).collect()
 }
 
 /// Returns the state of an invitation and the number of nodes that it has admitted.
-fn state(record: &InviteRecord, roster: &Roster, now_ms: u64) -> (&'static str, u32) {
+fn state_and_use_count(record: &InviteRecord, roster: &Roster, now_ms: u64) -> (&'static str, u32) {
     let used = u32::try_from(roster.admitted_with(&record.id).count()).unwrap_or(u32::MAX);
     let state = match &record.terms {
         _ if record.revoked => "revoked",
@@ -218,11 +218,11 @@ fn state(record: &InviteRecord, roster: &Roster, now_ms: u64) -> (&'static str, 
 
 /// Returns whether an invitation still admits nodes.
 pub(super) fn is_open(roster: &Roster, id: &InviteId, now_ms: u64) -> bool {
-    roster.invite(id).is_some_and(|record| state(record, roster, now_ms).0 == OPEN)
+    roster.invite(id).is_some_and(|record| state_and_use_count(record, roster, now_ms).0 == OPEN)
 }
 
-fn shown(record: &InviteRecord, roster: &Roster, now_ms: u64) -> Invite {
-    let (state, used) = state(record, roster, now_ms);
+fn invite_to_api(record: &InviteRecord, roster: &Roster, now_ms: u64) -> Invite {
+    let (state, used) = state_and_use_count(record, roster, now_ms);
     let terms = record.terms.as_ref();
     Invite {
         id: record.id.to_string(),
@@ -237,51 +237,51 @@ fn shown(record: &InviteRecord, roster: &Roster, now_ms: u64) -> Invite {
 }
 
 impl Serve<RevokeInvite> for Agent {
-    async fn serve(&self, caller: &Caller, request: RevokeInvite) -> Answer<Invite> {
-        let membership = member(&self.node)?;
+    async fn serve(&self, caller: &Caller, request: RevokeInvite) -> ApiResult<Invite> {
+        let membership = require_membership(&self.node)?;
         let actor = caller.actor();
         let now_ms = self.node.now().wall_ms;
         let decide = move |_: &Replica, views: &Views| {
-            let record = meant(&views.roster, &request.id)?;
-            let revoking = || (invite_path(&record.id), Roster::revoking());
+            let record = find_invite(&views.roster, &request.id)?;
+            let revoking = || (invite_path(&record.id), Roster::revoke_edit());
             let edits = (!record.revoked).then(revoking).into_iter().collect();
             Ok::<_, ApiError>((InviteRecord { revoked: true, ..record.clone() }, edits))
         };
         let revoked = membership.replica.transact(actor, false, decide).await;
-        let (revoked, _) = revoked.map_err(not_transacted)?;
-        Ok(shown(&revoked, &membership.roster(), now_ms))
+        let (revoked, _) = revoked.map_err(transaction_error)?;
+        Ok(invite_to_api(&revoked, &membership.roster(), now_ms))
     }
 }
 
 /// Finds the one invitation whose ID starts with `id`, which needs at least four characters.
-fn meant<'a>(roster: &'a Roster, id: &str) -> Answer<&'a InviteRecord> {
+fn find_invite<'a>(roster: &'a Roster, id: &str) -> ApiResult<&'a InviteRecord> {
     let begins = |record: &&InviteRecord| id.len() >= 4 && record.id.to_string().starts_with(id);
     let found: Vec<_> = roster.invites().filter(begins).collect();
     match found[..] {
         [record] => Ok(record),
         [] => {
-            let message = format!("there is no invitation {:?}", cut(id));
+            let message = format!("there is no invitation {:?}", truncate(id));
             Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage invite list` shows them; four digits of the id are enough"))
         }
         _ => {
-            let message = format!("{:?} is the beginning of several ids", cut(id));
+            let message = format!("{:?} is the beginning of several ids", truncate(id));
             Err(ApiError::new(ErrorCode::BadRequest, message).hint("give more digits"))
         }
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
 impl Serve<Inspect> for Agent {
-    async fn serve(&self, _: &Caller, request: Inspect) -> Answer<Inspection> {
+    async fn serve(&self, _: &Caller, request: Inspect) -> ApiResult<Inspection> {
         inspect(&self.node, &request)
     }
 }
 
-fn inspect(node: &Node, request: &Inspect) -> Answer<Inspection> {
+fn inspect(node: &Node, request: &Inspect) -> ApiResult<Inspection> {
     let read = JoinInformation::parse(&request.token);
     let information = read.map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, error.to_string())
@@ -293,7 +293,7 @@ fn inspect(node: &Node, request: &Inspect) -> Answer<Inspection> {
     let member_of_it = membership.as_ref().filter(|m| m.datacenter == terms.datacenter);
     let record = member_of_it.map(|m| m.roster()).and_then(|r| r.invite(&terms.invite).cloned());
     let message = if terms.expires_ms <= now_ms {
-        Some(format!("expired {} ago", HowLong::ms(now_ms - terms.expires_ms)))
+        Some(format!("expired {} ago", HumanDuration::ms(now_ms - terms.expires_ms)))
     } else if record.is_some_and(|record| record.revoked) {
         Some("revoked".into())
     } else if member_of_it.is_some() {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use peerage_api::links::{
-    ConfirmLinks, GetLinks, GetNodeLinks, LinkWish, Links, ListReach, OwnLink, PeerLinks, Reach,
-    Reached, ResetLinks, SetLinks,
+    ConfirmLinks, GetLinks, GetNodeLinks, Links, ListReach, OwnLink, PeerLinks, Reach, Reached,
+    RequestedLink, ResetLinks, SetLinks,
 };
 use peerage_api::members::{Member, MemberState};
 use peerage_api::text::url_encoded;
@@ -18,30 +18,34 @@ use peerage_model::access::{Caller, Resource, decide};
 use peerage_node::node::Node;
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
-use peerage_types::links::{Link, LinkError, Priority, in_order};
+use peerage_types::links::{Link, LinkError, Priority, validate_and_sort};
 use tokio::time::timeout;
 
-use super::failure::{member, standalone, unresolved};
-use super::settings::lasting;
-use super::{Agent, Answer, List, Serve, members};
+use super::failure::{require_membership, resolve_error, standalone_error};
+use super::settings::parse_trial_duration;
+use super::{Agent, ApiResult, List, Serve, members};
 
 /// Timeout for dialling a member in order to measure its link.
-const MEASURED_WITHIN: Duration = Duration::from_secs(2);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Serve<GetLinks> for Agent {
-    async fn serve(&self, _: &Caller, _: GetLinks) -> Answer<Links> {
-        Ok(links(&self.node, &self.links))
+    async fn serve(&self, _: &Caller, _: GetLinks) -> ApiResult<Links> {
+        Ok(local_links(&self.node, &self.links))
     }
 }
 
-fn links(node: &Node, handle: &LinksHandle) -> Links {
+fn local_links(node: &Node, handle: &LinksHandle) -> Links {
     let own = handle.own();
     let peers = node.mesh().peers();
     // The mesh has one port, so the IP address is enough to identify which local address a peer
     // dialled.
     let dialled_at = |address: &Address| {
-        let ips: Vec<IpAddr> =
-            node.mesh().known(std::slice::from_ref(address)).iter().map(|at| at.ip()).collect();
+        let ips: Vec<IpAddr> = node
+            .mesh()
+            .resolve_cached(std::slice::from_ref(address))
+            .iter()
+            .map(|at| at.ip())
+            .collect();
         let is_there = |p: &&PeerStatus| !p.dialled && p.local.is_some_and(|ip| ips.contains(&ip));
         peers.iter().filter(is_there).count()
     };
@@ -72,20 +76,20 @@ fn links(node: &Node, handle: &LinksHandle) -> Links {
 }
 
 impl Serve<GetNodeLinks> for Agent {
-    async fn serve(&self, _: &Caller, request: GetNodeLinks) -> Answer<PeerLinks> {
-        let membership = member(&self.node)?;
+    async fn serve(&self, _: &Caller, request: GetNodeLinks) -> ApiResult<PeerLinks> {
+        let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let id = roster.resolve(&request.node).map_err(|e| unresolved(&e))?.id;
+        let id = roster.resolve(&request.node).map_err(|e| resolve_error(&e))?.id;
         // In a large cluster most members are not connected. Connect, so that there is a path and a
         // latency to report. If that fails, the response has no measurement.
-        if membership.members.kept().is_partial && membership.members.alive().contains(&id) {
-            let _ = timeout(MEASURED_WITHIN, membership.mesh.connect(id)).await;
+        if membership.members.active_view().is_partial && membership.members.alive().contains(&id) {
+            let _ = timeout(MEASURE_TIMEOUT, membership.mesh.connect(id)).await;
         }
         let id = id.to_string();
         let found = members::members(&self.node).into_iter().find(|member| member.id == id);
         // The roster never drops a node, so it is missing only if this node has just left the
         // cluster.
-        found.map(|found| peer_links(&self.node, found)).ok_or_else(standalone)
+        found.map(|found| peer_links(&self.node, found)).ok_or_else(standalone_error)
     }
 }
 
@@ -106,42 +110,43 @@ fn peer_links(node: &Node, member: Member) -> PeerLinks {
 }
 
 impl Serve<SetLinks> for Agent {
-    async fn serve(&self, _: &Caller, request: SetLinks) -> Answer<Links> {
-        let each: Result<Vec<Link>, LinkError> = request.links.into_iter().map(link).collect();
-        let wanted = each.and_then(in_order).map_err(|error| {
+    async fn serve(&self, _: &Caller, request: SetLinks) -> ApiResult<Links> {
+        let each: Result<Vec<Link>, LinkError> =
+            request.links.into_iter().map(parse_link).collect();
+        let wanted = each.and_then(validate_and_sort).map_err(|error| {
             ApiError::new(ErrorCode::BadRequest, error.to_string()).hint(
                 "such as `peerage links set 10.0.1.5 pve-1.example.org:4747@2`; 1 is the best \
                  priority",
             )
         })?;
-        let taken = match request.try_for.map(lasting).transpose()? {
+        let taken = match request.try_for.map(parse_trial_duration).transpose()? {
             Some(lasts) => self.links.try_out(wanted, lasts).await,
-            None => self.links.take(Some(wanted)).await,
+            None => self.links.set(Some(wanted)).await,
         };
-        taken.map_err(not_taken)?;
-        Ok(links(&self.node, &self.links))
+        taken.map_err(links_error)?;
+        Ok(local_links(&self.node, &self.links))
     }
 }
 
 impl Serve<ConfirmLinks> for Agent {
-    async fn serve(&self, _: &Caller, _: ConfirmLinks) -> Answer<Links> {
-        if !self.links.confirm().await.map_err(not_taken)? {
+    async fn serve(&self, _: &Caller, _: ConfirmLinks) -> ApiResult<Links> {
+        if !self.links.confirm().await.map_err(links_error)? {
             let message = "no links are tried now";
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage links` shows the links that hold; a trial may be over"));
         }
-        Ok(links(&self.node, &self.links))
+        Ok(local_links(&self.node, &self.links))
     }
 }
 
 impl Serve<ResetLinks> for Agent {
-    async fn serve(&self, _: &Caller, _: ResetLinks) -> Answer<Links> {
-        self.links.take(None).await.map_err(not_taken)?;
-        Ok(links(&self.node, &self.links))
+    async fn serve(&self, _: &Caller, _: ResetLinks) -> ApiResult<Links> {
+        self.links.set(None).await.map_err(links_error)?;
+        Ok(local_links(&self.node, &self.links))
     }
 }
 
-fn not_taken(error: LinksError) -> ApiError {
+fn links_error(error: LinksError) -> ApiError {
     match error {
         LinksError::Store(_) => ApiError::new(ErrorCode::Failed, error.to_string())
             .hint("check the disk of the agent's data directory, and the agent's journal"),
@@ -149,14 +154,14 @@ fn not_taken(error: LinksError) -> ApiError {
     }
 }
 
-fn link(wish: LinkWish) -> Result<Link, LinkError> {
-    let LinkWish { address, priority, name } = wish;
+fn parse_link(spec: RequestedLink) -> Result<Link, LinkError> {
+    let RequestedLink { address, priority, name } = spec;
     let priority = priority.map(Priority::try_from).transpose()?.unwrap_or_default();
     Ok(Link { address: address.parse()?, priority, name })
 }
 
 impl Serve<ListReach> for Agent {
-    async fn serve(&self, caller: &Caller, request: ListReach) -> Answer<List<Reach>> {
+    async fn serve(&self, caller: &Caller, request: ListReach) -> ApiResult<List<Reach>> {
         let limit = request.limit.map_or(ListReach::MEMBERS_MAX, |limit| limit.get() as usize);
         let limit = limit.min(ListReach::MEMBERS_MAX);
         let after = request.after.unwrap_or_default();
@@ -179,7 +184,7 @@ impl Serve<ListReach> for Agent {
                 .filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
             // Members that are not connected by then are reported as not measured. The members are
             // queried in up to two batches, and all must respond within two seconds.
-            let _ = timeout(MEASURED_WITHIN / 3, join_all(dials)).await;
+            let _ = timeout(MEASURE_TIMEOUT / 3, join_all(dials)).await;
             members = listed();
         }
         let to = |member: &Member| Reached {
@@ -198,10 +203,12 @@ impl Serve<ListReach> for Agent {
         let after = url_encoded(&after, false);
         let path = format!("reachability?limit={limit}&after={after}{measure}");
         let is_wanted = |member: &Member| members.iter().any(|wanted| wanted.id == member.id);
-        let told = self.listed_by_others(caller, &path, is_wanted).await.into_iter();
+        let reported = self.list_from_members(caller, &path, is_wanted).await.into_iter();
         // A member may report only its own row.
-        rows.extend(told.filter(|(from, row): &(_, Reach)| row.id == *from).map(|(_, row)| row));
+        rows.extend(
+            reported.filter(|(from, row): &(_, Reach)| row.id == *from).map(|(_, row)| row),
+        );
         rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-        Ok(List::made(rows))
+        Ok(List::from_vec(rows))
     }
 }

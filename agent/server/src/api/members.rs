@@ -6,30 +6,32 @@ use std::sync::Arc;
 
 use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberState};
 use peerage_api::node::MemberCounts;
-use peerage_cluster::roster::{self, Roster, Standing};
+use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_host::clock::rfc3339;
 use peerage_mesh::{Path, PeerStatus};
 use peerage_model::access::Caller;
-use peerage_model::guests::Marks;
-use peerage_model::vitals::Vitals;
+use peerage_model::guests::Labels;
+use peerage_model::node_meta::NodeMeta;
 use peerage_node::feed::reason;
-use peerage_node::membership::liveness::Standings;
-use peerage_node::membership::timekeeping::member_warning;
-use peerage_node::membership::vitals::AllVitals;
-use peerage_node::membership::{Objections, asked_out, name_clash, stalled};
+use peerage_node::membership::clock_skew::member_warning;
+use peerage_node::membership::liveness::MemberStatuses;
+use peerage_node::membership::node_meta::AllNodeMeta;
+use peerage_node::membership::{
+    MembershipRejections, describe_black_hole, name_clash, pending_removal_notice,
+};
 use peerage_node::node::Node;
-use peerage_swim::isolation::Sight;
+use peerage_swim::isolation::Connectivity;
 use peerage_swim::liveness::{self, State};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeKind, Told};
+use peerage_types::notice::{NoticeKind, SharedNotice};
 
 use super::redaction::NoticeFilter;
-use super::{Agent, Answer, List, Serve, admit_operation, reach};
+use super::{Agent, ApiResult, List, Serve, authorize_operation, partition_guard};
 
 impl Serve<ListMembers> for Agent {
-    async fn serve(&self, caller: &Caller, _: ListMembers) -> Answer<List<Member>> {
-        Ok(List::made(filtered_members(&self.node, self.sight(caller).notice_filter())))
+    async fn serve(&self, caller: &Caller, _: ListMembers) -> ApiResult<List<Member>> {
+        Ok(List::from_vec(filtered_members(&self.node, self.visibility(caller).notice_filter())))
     }
 }
 
@@ -38,12 +40,12 @@ impl Agent {
     ///
     /// # Errors
     /// The caller may not list members.
-    pub fn members_for(&self, caller: &Arc<Caller>) -> Answer<Vec<Member>> {
+    pub fn members_for(&self, caller: &Arc<Caller>) -> ApiResult<Vec<Member>> {
         let policy = self.sign_in.rights().policy();
-        admit_operation(&policy, caller, &ListMembers {})?;
-        let sight = super::Sight::new(policy, caller.clone());
+        authorize_operation(&policy, caller, &ListMembers {})?;
+        let sight = super::VisibilityFilter::new(policy, caller.clone());
         let members = filtered_members(&self.node, sight.notice_filter());
-        Ok(members.into_iter().filter(|member| sight.shows(member)).collect())
+        Ok(members.into_iter().filter(|member| sight.is_visible(member)).collect())
     }
 }
 
@@ -53,7 +55,7 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 }
 
 fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
-    let Some(view) = View::now(node, filter) else { return Vec::new() };
+    let Some(view) = MembersSnapshot::capture(node, filter) else { return Vec::new() };
     let mut members: Vec<Member> = view.roster.all().map(|member| view.member(member)).collect();
     // Current members come first. Each group is sorted by name.
     members.sort_by(|a, b| {
@@ -65,7 +67,7 @@ fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
 /// Counts the members in each state. Much cheaper than [`members`].
 pub(super) fn counts(node: &Node) -> MemberCounts {
     let Some(membership) = node.membership() else { return MemberCounts::default() };
-    let (roster, standings) = (membership.roster(), membership.members.standings());
+    let (roster, standings) = (membership.roster(), membership.members.statuses());
     let mut counts = MemberCounts::default();
     for member in roster.all() {
         match state_of(member, node.id(), &standings) {
@@ -80,45 +82,47 @@ pub(super) fn counts(node: &Node) -> MemberCounts {
     counts
 }
 
-fn state_of(member: &roster::Member, me: NodeId, standings: &Standings) -> MemberState {
+fn state_of(member: &roster::Member, me: NodeId, standings: &MemberStatuses) -> MemberState {
     match member.standing {
-        Standing::Left(_) => MemberState::Left,
-        Standing::Removed(_) => MemberState::Removed,
-        Standing::Member if member.id == me => MemberState::Alive,
-        Standing::Member => shown(standings.get(&member.id).map_or(State::Unknown, |it| it.state)),
+        MembershipState::Left(_) => MemberState::Left,
+        MembershipState::Removed(_) => MemberState::Removed,
+        MembershipState::Member if member.id == me => MemberState::Alive,
+        MembershipState::Member => {
+            state_to_api(standings.get(&member.id).map_or(State::Unknown, |it| it.state))
+        }
     }
 }
 
 /// A snapshot of everything that is known about the members.
-struct View<'a> {
+struct MembersSnapshot<'a> {
     node: &'a Node,
     roster: Arc<Roster>,
-    standings: Standings,
+    standings: MemberStatuses,
     /// The node metadata that the other members have published.
-    vitals: AllVitals,
+    vitals: AllNodeMeta,
     /// This node's own metadata.
-    own: Vitals,
+    own: NodeMeta,
     /// The digest of the settings on this node's disk.
     digest: String,
-    objections: Objections,
-    sight: Sight,
-    marks: Arc<Marks>,
+    objections: MembershipRejections,
+    sight: Connectivity,
+    marks: Arc<Labels>,
     filter: NoticeFilter,
 }
 
-impl<'a> View<'a> {
+impl<'a> MembersSnapshot<'a> {
     /// Takes a snapshot. Returns `None` if this node is not in a cluster.
-    fn now(node: &'a Node, filter: NoticeFilter) -> Option<Self> {
+    fn capture(node: &'a Node, filter: NoticeFilter) -> Option<Self> {
         let membership = node.membership()?;
         Some(Self {
             node,
             roster: membership.roster(),
-            standings: membership.members.standings(),
+            standings: membership.members.statuses(),
             vitals: membership.vitals.all().borrow().clone(),
             own: membership.vitals.own(),
             digest: membership.replica.progress().borrow().digest.clone(),
             objections: membership.objections.clone(),
-            sight: membership.horizon.sight(),
+            sight: membership.horizon.connectivity(),
             marks: membership.marks(),
             filter,
         })
@@ -153,7 +157,7 @@ impl<'a> View<'a> {
             notices: Vec::new(),
             accepted: true,
             unaccepted: None,
-            unconfirmed: member.asked_out().map(|asked| asked.in_words(&self.roster)),
+            unconfirmed: member.pending_removal().map(|asked| asked.describe(&self.roster)),
             tags: self.marks.tags_of_node(&member.id).to_vec(),
             maintenance: self
                 .marks
@@ -165,15 +169,15 @@ impl<'a> View<'a> {
         let unaccepted = self.roster.why_unaccepted(member);
         let blank = Member { accepted: unaccepted.is_none(), unaccepted, ..blank };
         match &member.standing {
-            Standing::Left(ending) => {
+            MembershipState::Left(ending) => {
                 Member { message: Some(format!("left at {}", rfc3339(ending.at_ms))), ..blank }
             }
-            Standing::Removed(ending) => Member {
-                message: joined(
+            MembershipState::Removed(ending) => Member {
+                message: join_messages(
                     [
                         Some(format!(
                             "removed by {} at {}",
-                            ending.in_words(&self.roster),
+                            ending.describe(&self.roster),
                             rfc3339(ending.at_ms)
                         )),
                         self.objections.of(&member.id).map(str::to_owned),
@@ -183,32 +187,34 @@ impl<'a> View<'a> {
                 ),
                 ..blank
             },
-            Standing::Member if member.id == self.node.id() => self.own(member, blank),
-            Standing::Member => self.other(member, blank),
+            MembershipState::Member if member.id == self.node.id() => {
+                self.local_member(member, blank)
+            }
+            MembershipState::Member => self.remote_member(member, blank),
         }
     }
 
-    fn own(&self, member: &roster::Member, blank: Member) -> Member {
-        let board = self.node.notices().board();
+    fn local_member(&self, member: &roster::Member, blank: Member) -> Member {
+        let board = self.node.notices().subscribe();
         let board = board.borrow();
         Member {
             is_self: true,
             version: Some(self.node.version().to_owned()),
             path: "self".into(),
             seen_s: Some(0.0),
-            message: joined(
+            message: join_messages(
                 board
-                    .standing()
-                    .filter(|(kind, _)| !IN_ROSTER.contains(kind))
-                    .map(|(kind, notice)| self.filter.message(kind.word(), &notice.message))
+                    .active()
+                    .filter(|(kind, _)| !ROSTER_NOTICES.contains(kind))
+                    .map(|(kind, notice)| self.filter.message(kind.as_str(), &notice.message))
                     .chain(
-                        asked_out(member, &self.roster)
+                        pending_removal_notice(member, &self.roster)
                             .map(|(what, to_do)| format!("{what}; {to_do}")),
                     )
                     .chain(self.name_clash(member))
-                    .chain(held_back(member, &self.roster)),
+                    .chain(unaccepted_message(member, &self.roster)),
             ),
-            notices: self.filter.apply(&board.told()),
+            notices: self.filter.apply(&board.to_shared()),
             clock_ahead_ms: self.own.clock_ahead_ms,
             boot: Some(self.node.boot()),
             uptime_s: Some(self.node.now().mono.as_secs()),
@@ -218,13 +224,13 @@ impl<'a> View<'a> {
             memory_bytes: self.own.mem_total_bytes,
             memory_used_bytes: self.own.mem_used_bytes,
             vitals_age_s: Some(0.0),
-            web: self.own.web_port.and_then(|port| page(&member.addresses, port)),
+            web: self.own.web_port.and_then(|port| web_ui_url(&member.addresses, port)),
             digest: Some(self.digest.clone()),
             ..blank
         }
     }
 
-    fn other(&self, member: &roster::Member, blank: Member) -> Member {
+    fn remote_member(&self, member: &roster::Member, blank: Member) -> Member {
         let now = self.node.now();
         let vital = self.vitals.get(&member.id);
         let vitals = vital.map(|vital| vital.vitals.as_ref());
@@ -234,11 +240,12 @@ impl<'a> View<'a> {
         let alive = matches!(state, State::Alive | State::Suspect);
         let heard = standing.and_then(|standing| standing.heard);
         let heard = heard.map(|at| now.mono.saturating_sub(at));
-        let through = self.through(standing, peer.as_ref());
+        let through = self.relay_for(standing, peer.as_ref());
         let path = peer.as_ref().map(|peer| peer.path);
         let clock_ahead_ms = vitals.filter(|_| alive).and_then(|v| v.clock_ahead_ms);
         // The notices of an offline node are stale.
-        let told = self.filter.apply(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
+        let remote_notices =
+            self.filter.apply(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
         let rtt = peer.as_ref().map(|peer| peer.rtt);
         Member {
             // The handshake provides the version first, but the node metadata takes precedence once
@@ -257,21 +264,27 @@ impl<'a> View<'a> {
                 .filter(|_| alive && through.is_none())
                 .map(|address| address.to_string()),
             seen_s: heard.map(|age| (age.as_secs_f64() * 10.0).round() / 10.0),
-            message: joined(
+            message: join_messages(
                 [
                     self.objections.of(&member.id).map(str::to_owned),
-                    standing.and_then(|s| message(s, through, &self.roster, &self.sight)),
-                    peer.as_ref().filter(|_| alive).and_then(stalled),
-                    asked_out(member, &self.roster).map(|(what, to_do)| format!("{what}; {to_do}")),
+                    standing.and_then(|s| state_message(s, through, &self.roster, &self.sight)),
+                    peer.as_ref().filter(|_| alive).and_then(describe_black_hole),
+                    pending_removal_notice(member, &self.roster)
+                        .map(|(what, to_do)| format!("{what}; {to_do}")),
                     self.name_clash(member),
-                    held_back(member, &self.roster),
+                    unaccepted_message(member, &self.roster),
                     clock_ahead_ms.and_then(member_warning),
                 ]
                 .into_iter()
                 .flatten()
-                .chain(told.iter().filter(|told| !is_seen_here(told)).map(as_it_says)),
+                .chain(
+                    remote_notices
+                        .iter()
+                        .filter(|remote_notices| !is_derived_locally(remote_notices))
+                        .map(format_notice),
+                ),
             ),
-            notices: told,
+            notices: remote_notices,
             clock_ahead_ms,
             stalled_s: peer
                 .as_ref()
@@ -286,7 +299,9 @@ impl<'a> View<'a> {
             memory_bytes: vitals.and_then(|v| v.mem_total_bytes),
             memory_used_bytes: vitals.and_then(|v| v.mem_used_bytes),
             vitals_age_s: vital.map(|vital| vital.age().as_secs_f64()),
-            web: vitals.and_then(|v| v.web_port).and_then(|port| page(&member.addresses, port)),
+            web: vitals
+                .and_then(|v| v.web_port)
+                .and_then(|port| web_ui_url(&member.addresses, port)),
             digest: vitals
                 .and_then(|v| v.digest.as_ref())
                 .map(|digest| data_encoding::HEXLOWER.encode(digest)),
@@ -302,9 +317,9 @@ impl<'a> View<'a> {
     /// Returns the member that relays for a peer, if any. Either messages are relayed through it,
     /// or the failure detector heard of the peer through it while the direct connection is
     /// unresponsive or missing.
-    fn through(
+    fn relay_for(
         &self,
-        standing: Option<&liveness::Standing>,
+        standing: Option<&liveness::MemberStatus>,
         peer: Option<&PeerStatus>,
     ) -> Option<NodeId> {
         match peer.map(|peer| (peer.path, peer.doubted)) {
@@ -316,7 +331,7 @@ impl<'a> View<'a> {
 }
 
 /// Returns the web UI URL of a node with these addresses.
-fn page(addresses: &[Address], port: u16) -> Option<String> {
+fn web_ui_url(addresses: &[Address], port: u16) -> Option<String> {
     Some(format!("https://{}:{port}", host_in_url(addresses.first()?)))
 }
 
@@ -331,7 +346,7 @@ pub(super) fn host_in_url(address: &Address) -> String {
 
 /// Converts a failure-detector state to the API's. A member whose agent shut down gracefully is
 /// still a member, so it is `Down`.
-pub(super) fn shown(state: State) -> MemberState {
+pub(super) fn state_to_api(state: State) -> MemberState {
     match state {
         State::Alive => MemberState::Alive,
         // `Unknown` is a member in the roster that has not been heard from yet. That lasts a few
@@ -341,37 +356,38 @@ pub(super) fn shown(state: State) -> MemberState {
     }
 }
 
-fn message(
-    standing: &liveness::Standing,
+fn state_message(
+    standing: &liveness::MemberStatus,
     through: Option<NodeId>,
     roster: &Roster,
-    sight: &Sight,
+    sight: &Connectivity,
 ) -> Option<String> {
     let why = reason(&standing.why, roster);
     match standing.state {
         State::Alive => through.map(|_| "its direct path is broken".into()),
         State::Unknown => Some("not heard from yet since this agent started".into()),
-        State::Suspect => Some(reach::of_doubted(why, sight)),
+        State::Suspect => Some(partition_guard::suspect_message(why, sight)),
         State::Left => Some("its agent was stopped; start it: systemctl start peerage".into()),
-        State::Down => Some(reach::of_silent(&why, standing, sight)),
+        State::Down => Some(partition_guard::down_message(&why, standing, sight)),
     }
 }
 
 /// Kinds of notices that every node can derive from its own roster.
-const IN_ROSTER: [NoticeKind; 3] = [NoticeKind::Removal, NoticeKind::Name, NoticeKind::Invitation];
+const ROSTER_NOTICES: [NoticeKind; 3] =
+    [NoticeKind::Removal, NoticeKind::Name, NoticeKind::Invitation];
 
 /// Returns whether this node derives a member's notice itself, from its roster or from its own,
 /// newer measurement of the clock offset.
-fn is_seen_here(told: &Told) -> bool {
-    IN_ROSTER.iter().chain(&[NoticeKind::Clock]).any(|kind| told.kind == kind.word())
+fn is_derived_locally(notice: &SharedNotice) -> bool {
+    ROSTER_NOTICES.iter().chain(&[NoticeKind::Clock]).any(|kind| notice.kind == kind.as_str())
 }
 
-fn as_it_says(told: &Told) -> String {
-    format!("{}: {}", told.kind, told.message)
+fn format_notice(notice: &SharedNotice) -> String {
+    format!("{}: {}", notice.kind, notice.message)
 }
 
 /// Explains why a member may not admit nodes, and how to fix it.
-pub(super) fn held_back(member: &roster::Member, roster: &Roster) -> Option<String> {
+pub(super) fn unaccepted_message(member: &roster::Member, roster: &Roster) -> Option<String> {
     let why = roster.why_unaccepted(member)?;
     let name = &member.name;
     Some(format!(
@@ -381,24 +397,26 @@ pub(super) fn held_back(member: &roster::Member, roster: &Roster) -> Option<Stri
 }
 
 /// Returns why this node may not admit nodes, or `None` if it may.
-pub(super) fn own_unaccepted(me: &NodeId, roster: &Roster) -> Option<String> {
+pub(super) fn local_unaccepted_reason(me: &NodeId, roster: &Roster) -> Option<String> {
     roster.why_unaccepted(roster.member(me)?)
 }
 
 /// Joins messages into one line. Returns `None` if there are none.
-fn joined(messages: impl IntoIterator<Item = String>) -> Option<String> {
-    let said: Vec<String> = messages.into_iter().collect();
-    (!said.is_empty()).then(|| said.join("; "))
+fn join_messages(messages: impl IntoIterator<Item = String>) -> Option<String> {
+    let parts: Vec<String> = messages.into_iter().collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 impl Serve<ListLag> for Agent {
-    async fn serve(&self, caller: &Caller, _: ListLag) -> Answer<List<Lag>> {
-        Ok(List::made(lag(&self.node, self.sight(caller).notice_filter())))
+    async fn serve(&self, caller: &Caller, _: ListLag) -> ApiResult<List<Lag>> {
+        Ok(List::from_vec(lag(&self.node, self.visibility(caller).notice_filter())))
     }
 }
 
 pub(super) fn lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
-    let (Some(view), Some(membership)) = (View::now(node, filter), node.membership()) else {
+    let (Some(view), Some(membership)) =
+        (MembersSnapshot::capture(node, filter), node.membership())
+    else {
         return Vec::new();
     };
     let (held, lagging) = (membership.replica.progress().borrow().clone(), &membership.lagging);
@@ -412,14 +430,14 @@ pub(super) fn lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
             let in_sync = seen.digest.as_ref() == Some(&view.digest);
             let theirs = vital.and_then(|vital| vital.vitals.held);
             let behind = theirs.filter(|theirs| !in_sync && theirs.cuts == held.cuts);
-            let stalled = node.mesh().peer(member.id).as_ref().and_then(stalled);
+            let stalled = node.mesh().peer(member.id).as_ref().and_then(describe_black_hole);
             let notices = seen.notices.iter().map(|notice| notice.message.clone());
             let why = stalled.into_iter().chain(notices.filter(|_| !in_sync));
             let since = lagging.since(&member.id).filter(|_| !in_sync && !seen.is_self);
             Lag {
                 since: since.map(rfc3339),
                 behind: behind.and_then(|theirs| held.changes.checked_sub(theirs.changes)),
-                message: joined(why),
+                message: join_messages(why),
                 name: seen.name,
                 id: seen.id,
                 in_sync,

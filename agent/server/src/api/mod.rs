@@ -3,35 +3,35 @@
 //! Each handler is a trait impl in the module of its topic, such as
 //! `impl Serve<RenameMember> for Agent` in `roster.rs`. The front ends (the Unix socket, HTTPS, and
 //! calls forwarded by other members) are generated from the
-//! [`operations!`](peerage_api::operations) table. [`admit_operation`] checks privileges before a
-//! handler runs, and [`Sight`] checks them for each item of the response, so handlers do not have
+//! [`operations!`](peerage_api::operations) table. [`authorize_operation`] checks privileges before a
+//! handler runs, and [`VisibilityFilter`] checks them for each item of the response, so handlers do not have
 //! to.
 
 mod access;
 mod agent;
-mod applying;
+mod apply;
+mod apply_status;
 mod approvals;
+mod audit;
 mod backup;
 mod calls;
 mod certs;
+mod change_notify;
 mod commit;
-mod deeds;
-mod due;
-mod effects;
+mod commit_confirm;
 mod failure;
-mod fitting;
-mod going_back;
 mod guests;
 mod invites;
-mod kept;
+mod lazy;
 mod links;
 mod members;
 mod monitoring;
-mod news;
-mod reach;
+mod offline;
+mod partition_guard;
+mod quota;
 mod redaction;
 mod rights;
-mod room;
+mod rollback;
 mod roster;
 mod schema;
 mod secrets;
@@ -39,16 +39,18 @@ mod serve;
 mod settings;
 mod status;
 mod streams;
-mod trials;
+mod validation;
 mod write_options;
 
-pub use agent::{Agent, WebStanding};
+pub use agent::{Agent, WebStatus};
 pub use calls::{Calls, OtherNode, Target};
-pub use due::{Due, List};
-pub use failure::{not_read, not_turned};
-pub use kept::{ask_kept, look_at_kept};
-pub use monitoring::{Figures, Unready};
-pub use news::News;
-pub use peerage_node::feed::Happening;
-pub use rights::{Sight, admit, admit_operation};
-pub use serve::{Answer, End, FileSent, Form, Items, Reply, Serve, Step};
+pub use change_notify::ChangeWatcher;
+pub use failure::{backup_error, node_error};
+pub use lazy::{Lazy, List};
+pub use monitoring::{MetricsSnapshot, NotReadyError};
+pub use offline::{inspect_backup, query_backup};
+pub use peerage_node::feed::FeedEvent;
+pub use rights::{VisibilityFilter, authorize, authorize_operation};
+pub use serve::{
+    ApiResult, FileDownload, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep,
+};

@@ -7,20 +7,20 @@ use peerage_api::members::Member;
 use peerage_api::node::Status;
 use peerage_mesh::Totals;
 use peerage_model::guests::Inventory;
-use peerage_services::apply::{ConsumerCounts, Counts, NotifyCounts};
+use peerage_services::apply::{ConsumerCounts, MirrorCounts, NotifyCounts};
 use peerage_services::guests::PowerCounts;
 use peerage_types::notice::NoticeKind;
 use tokio::time::timeout;
 
 use super::redaction::NoticeFilter;
-use super::{Agent, Answer, WebStanding, members, status};
+use super::{Agent, ApiResult, WebStatus, members, status};
 
 /// Timeout for reading the settings. After it the node is not ready.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a node is not ready. Unauthenticated clients see this, so it reveals no details of the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unready {
+pub enum NotReadyError {
     /// The agent is shutting down.
     #[error("the agent is stopping")]
     Stopping,
@@ -33,7 +33,7 @@ pub enum Unready {
 }
 
 /// A snapshot of this node's metrics.
-pub struct Figures {
+pub struct MetricsSnapshot {
     /// The node's status.
     pub status: Status,
     /// The members, as this node sees them.
@@ -45,7 +45,7 @@ pub struct Figures {
     /// Number of settings changes applied since the agent started.
     pub changes: u64,
     /// Document counts of the mirror directory, or `None` if it is disabled.
-    pub mirror: Option<Counts>,
+    pub mirror: Option<MirrorCounts>,
     /// Status counts of this node's consumers.
     pub consumers: ConsumerCounts,
     /// Status counts of this node's notifications.
@@ -64,19 +64,19 @@ impl Agent {
     /// Checks whether this node is ready to serve requests.
     ///
     /// # Errors
-    /// [`Unready`].
-    pub async fn readiness(&self) -> Result<(), Unready> {
+    /// [`NotReadyError`].
+    pub async fn readiness(&self) -> Result<(), NotReadyError> {
         if self.node.is_stopping() {
-            return Err(Unready::Stopping);
+            return Err(NotReadyError::Stopping);
         }
-        let board = self.node.notices().board();
-        if board.borrow().standing().any(|(kind, _)| kind == NoticeKind::Disk) {
-            return Err(Unready::Disk);
+        let board = self.node.notices().subscribe();
+        if board.borrow().active().any(|(kind, _)| kind == NoticeKind::Disk) {
+            return Err(NotReadyError::Disk);
         }
         let Some(membership) = self.node.membership() else { return Ok(()) };
-        match timeout(ANSWER_MAX, membership.replica.read(|_| ())).await {
+        match timeout(READ_TIMEOUT, membership.replica.read(|_| ())).await {
             Ok(Ok(())) => Ok(()),
-            _ => Err(Unready::Settings),
+            _ => Err(NotReadyError::Settings),
         }
     }
 
@@ -84,13 +84,13 @@ impl Agent {
     ///
     /// # Errors
     /// The settings cannot be read.
-    pub async fn figures(&self) -> Answer<Figures> {
+    pub async fn metrics(&self) -> ApiResult<MetricsSnapshot> {
         let members = members::members(&self.node);
         let certificate = match &self.web {
-            WebStanding::Serving { certificate, .. } => certificate.current().await.ok(),
-            WebStanding::Off | WebStanding::Failed(_) => None,
+            WebStatus::Serving { certificate, .. } => certificate.current().await.ok(),
+            WebStatus::Off | WebStatus::Failed(_) => None,
         };
-        let fleet = self.certs.office().map(|office| office.fleet());
+        let fleet = self.certs.context().map(|office| office.fleet());
         let certificates = fleet.iter().flat_map(|fleet| {
             fleet.catalog.slots_of(fleet.me, &fleet.roster).filter_map(|slot| {
                 let until_ms = fleet.catalog.record(&slot).issued.as_ref()?.leaf.until_ms;
@@ -98,7 +98,7 @@ impl Agent {
             })
         });
         let certificates = certificates.collect();
-        Ok(Figures {
+        Ok(MetricsSnapshot {
             certificates,
             guests: self.guests.inventory(),
             power: self.guests.power.counts(),

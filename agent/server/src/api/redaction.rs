@@ -1,17 +1,17 @@
 //! Redacts document paths from responses to callers who may not read those documents.
 //!
-//! [`Sight::shows`] filters whole items. This module covers everything else that can reveal a path
+//! [`VisibilityFilter::is_visible`] filters whole items. This module covers everything else that can reveal a path
 //! which the caller did not supply: errors, dry runs, notices and their events.
 
-use peerage_api::deeds::{DocumentBack, LostField};
+use peerage_api::audit::{LostField, RevertedDocument};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
-use peerage_model::access::{Area, Resource, Verb, decide, holds_everywhere};
+use peerage_model::access::{Area, Resource, Verb, decide, is_allowed_everywhere};
 use peerage_node::replica::WriteFailure;
-use peerage_types::notice::{NoticeKind, Told};
+use peerage_types::notice::{NoticeKind, SharedNotice};
 
-use super::failure::not_written;
-use super::{Answer, Sight, admit};
+use super::failure::write_error;
+use super::{ApiResult, VisibilityFilter, authorize};
 
 /// Placeholder for the path of a document that the caller may not read.
 pub(super) const HIDDEN: &str = "(hidden)";
@@ -19,7 +19,7 @@ pub(super) const HIDDEN: &str = "(hidden)";
 const READ: Verb = Verb::audit(Area::Settings);
 const WRITE: Verb = Verb::modify(Area::Settings);
 
-impl Sight {
+impl VisibilityFilter {
     /// Returns whether the caller may read a document.
     pub(super) fn can_read(&self, path: &str) -> bool {
         decide(&self.policy, &self.caller, READ.on(Resource::Setting(path))).allows()
@@ -38,15 +38,15 @@ impl Sight {
     }
 
     /// Returns `path` if the caller may read it, otherwise [`HIDDEN`].
-    pub(super) fn name<'p>(&self, path: &'p str) -> &'p str {
+    pub(super) fn redact_path<'p>(&self, path: &'p str) -> &'p str {
         if self.can_read(path) { path } else { HIDDEN }
     }
 
     /// Checks that the caller may write a document that the operation selected, rather than the
     /// request.
-    pub(super) fn admit_indirect_write(&self, path: &Path) -> Answer<()> {
+    pub(super) fn admit_indirect_write(&self, path: &Path) -> ApiResult<()> {
         let admitted =
-            admit(&self.policy, &self.caller, WRITE.on(Resource::Setting(path.as_str())));
+            authorize(&self.policy, &self.caller, WRITE.on(Resource::Setting(path.as_str())));
         admitted
             .map_err(|error| if self.can_read(path.as_str()) { error } else { hidden_refusal() })
     }
@@ -57,12 +57,12 @@ impl Sight {
         if let WriteFailure::Rule(WriteError::Full(full)) = &mut failure {
             full.largest.retain(|holder| self.can_read(holder.largest.as_str()));
         }
-        not_written(failure)
+        write_error(failure)
     }
 
     /// Returns the filter for the notices that the caller is shown.
     pub(super) fn notice_filter(&self) -> NoticeFilter {
-        let has = |verb| holds_everywhere(&self.policy, &self.caller, verb);
+        let has = |verb| is_allowed_everywhere(&self.policy, &self.caller, verb);
         let settings = has(READ);
         NoticeFilter { settings, certificates: settings || has(Verb::audit(Area::Cert)) }
     }
@@ -78,7 +78,7 @@ pub(super) fn hidden_refusal() -> ApiError {
 /// The changes of a bulk revert, redacted for the caller.
 #[derive(Default)]
 pub(super) struct RevertReport {
-    pub(super) documents: Vec<DocumentBack>,
+    pub(super) documents: Vec<RevertedDocument>,
     pub(super) lost: Vec<LostField>,
 }
 
@@ -91,7 +91,7 @@ impl RevertReport {
         set: impl Iterator<Item = &'f Field>,
         unset: impl Iterator<Item = &'f Field>,
         lost: impl Iterator<Item = &'f Field>,
-        sight: &Sight,
+        sight: &VisibilityFilter,
     ) {
         let can_read = sight.can_read(path.as_str());
         let shown = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
@@ -99,7 +99,7 @@ impl RevertReport {
         self.lost.extend(lost.map(|it| LostField { path: path.clone(), field: field(it) }));
         let (set, unset) = (Vec::from_iter(set.map(field)), Vec::from_iter(unset.map(field)));
         if !set.is_empty() || !unset.is_empty() {
-            self.documents.push(DocumentBack { path, set, unset });
+            self.documents.push(RevertedDocument { path, set, unset });
         }
     }
 }
@@ -119,7 +119,7 @@ impl NoticeFilter {
     pub(super) fn replacement(self, kind: &str) -> Option<(&'static str, &'static str)> {
         const STATUS: &str =
             "`peerage settings status PATH` shows it for a document that you may read";
-        match NoticeKind::ALL.into_iter().find(|known| known.word() == kind)? {
+        match NoticeKind::ALL.into_iter().find(|known| known.as_str() == kind)? {
             NoticeKind::Consumers if !self.settings => {
                 Some(("a hook, template, storage or other consumer of settings failed", STATUS))
             }
@@ -139,9 +139,11 @@ impl NoticeFilter {
         self.replacement(kind).map_or(message, |(replacement, _)| replacement).to_owned()
     }
 
-    pub(super) fn apply(self, notices: &[Told]) -> Vec<Told> {
-        let filtered =
-            |told: &Told| Told { message: self.message(&told.kind, &told.message), ..told.clone() };
+    pub(super) fn apply(self, notices: &[SharedNotice]) -> Vec<SharedNotice> {
+        let filtered = |notice: &SharedNotice| SharedNotice {
+            message: self.message(&notice.kind, &notice.message),
+            ..notice.clone()
+        };
         notices.iter().map(filtered).collect()
     }
 }

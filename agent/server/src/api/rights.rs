@@ -9,7 +9,7 @@ use peerage_model::access::{Caller, Decision, Forwarded, Policy, Right, decide};
 ///
 /// # Errors
 /// [`ErrorCode::Forbidden`], naming the missing privilege and how to get it.
-pub fn admit(policy: &Policy, caller: &Caller, right: Right<'_>) -> Result<(), ApiError> {
+pub fn authorize(policy: &Policy, caller: &Caller, right: Right<'_>) -> Result<(), ApiError> {
     match decide(policy, caller, right) {
         Decision::Allowed(_) => Ok(()),
         Decision::Refused(refusal) => {
@@ -23,37 +23,37 @@ pub fn admit(policy: &Policy, caller: &Caller, right: Right<'_>) -> Result<(), A
 /// names.
 ///
 /// # Errors
-/// As [`admit`], or [`ErrorCode::Refused`] if another member forwards a local-only operation.
-pub fn admit_operation<O: Operation>(
+/// As [`authorize`], or [`ErrorCode::Refused`] if another member forwards a local-only operation.
+pub fn authorize_operation<O: Operation>(
     policy: &Policy,
     caller: &Caller,
     request: &O,
 ) -> Result<(), ApiError> {
-    admit(policy, caller, request.right())?;
+    authorize(policy, caller, request.right())?;
     if let (false, Caller::Forwarded(Forwarded { by, .. })) = (O::THROUGH_NODES, caller) {
         let by = policy.roster.name_of(by);
         let message = format!("{by} asks for this, and it is done only for who is on this host");
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint("sign in on this host, or ask for it on yours without `--node`"));
     }
-    request.parts().into_iter().try_for_each(|part| admit(policy, caller, O::VERB.on(part)))
+    request.parts().into_iter().try_for_each(|part| authorize(policy, caller, O::VERB.on(part)))
 }
 
 /// Decides which items and names a caller may see under a policy.
 #[derive(Debug, Clone)]
-pub struct Sight {
+pub struct VisibilityFilter {
     pub(super) policy: Policy,
     pub(super) caller: Arc<Caller>,
 }
 
-impl Sight {
+impl VisibilityFilter {
     /// Creates the filter for a caller and a policy.
     pub fn new(policy: Policy, caller: Arc<Caller>) -> Self {
         Self { policy, caller }
     }
 
     /// Returns whether the caller may see an item.
-    pub fn shows(&self, item: &impl Item) -> bool {
+    pub fn is_visible(&self, item: &impl Item) -> bool {
         item.right().is_none_or(|right| decide(&self.policy, &self.caller, right).allows())
     }
 }

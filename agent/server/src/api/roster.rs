@@ -9,7 +9,7 @@ use peerage_api::members::{
 use peerage_api::node::{RenameDataCenter, RenamedDataCenter};
 use peerage_api::{ApiError, ErrorCode, Named};
 use peerage_cluster::roster::{
-    self, Member, NodeName, Roster, Standing, datacenter_name, datacenter_path, member_path,
+    self, Member, MembershipState, NodeName, Roster, datacenter_name, datacenter_path, member_path,
 };
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
@@ -18,16 +18,16 @@ use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout_at};
 
-use super::agent::to_the_end;
-use super::failure::{member, not_transacted, unresolved};
-use super::{Agent, Answer, Serve, reach};
+use super::agent::run_to_completion;
+use super::failure::{require_membership, resolve_error, transaction_error};
+use super::{Agent, ApiResult, Serve, partition_guard};
 
 /// How long a removal waits to reach the online members, including the removed node.
-const TELL_TIMEOUT: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Serve<RenameMember> for Agent {
-    async fn serve(&self, caller: &Caller, request: RenameMember) -> Answer<Renamed> {
-        let membership = member(&self.node)?;
+    async fn serve(&self, caller: &Caller, request: RenameMember) -> ApiResult<Renamed> {
+        let membership = require_membership(&self.node)?;
         let name: NodeName = request
             .name
             .parse()
@@ -36,7 +36,7 @@ impl Serve<RenameMember> for Agent {
         // Check and write in one transaction, so that this node cannot assign the name twice.
         let decide = move |_: &Replica, views: &Views| {
             let roster = &views.roster;
-            let member = current(roster, &request.node)?;
+            let member = find_current_member(roster, &request.node)?;
             let holder = roster.holder_of(name.as_str()).filter(|holder| holder.id != member.id);
             if let Some(holder) = holder {
                 let message = format!("the name {name} is taken by {}", holder.id.short());
@@ -45,23 +45,23 @@ impl Serve<RenameMember> for Agent {
             // Write nothing if the name is unchanged, so that the member keeps its earlier claim to
             // it.
             let is_news = member.given_name != name.as_str();
-            let edits = is_news.then(|| (member_path(&member.id), Roster::renaming(&name)));
+            let edits = is_news.then(|| (member_path(&member.id), Roster::rename_edit(&name)));
             Ok(((member.id, member.name.clone()), edits.into_iter().collect()))
         };
         let renamed = membership.replica.transact(actor, false, decide).await;
-        let ((id, was), _) = renamed.map_err(not_transacted)?;
+        let ((id, was), _) = renamed.map_err(transaction_error)?;
         Ok(Renamed { name: membership.roster().name_of(&id), id: id.to_string(), was })
     }
 }
 
 impl Serve<AcceptMember> for Agent {
-    async fn serve(&self, caller: &Caller, request: AcceptMember) -> Answer<Accepted> {
-        let membership = member(&self.node)?;
+    async fn serve(&self, caller: &Caller, request: AcceptMember) -> ApiResult<Accepted> {
+        let membership = require_membership(&self.node)?;
         let actor = caller.actor();
         let me = membership.me;
         let decide = move |_: &Replica, views: &Views| {
             let roster = &views.roster;
-            let member = current(roster, &request.node)?;
+            let member = find_current_member(roster, &request.node)?;
             let was = roster.why_unaccepted(member);
             if was.is_some() && !roster.may_accept(&me) {
                 let message = "this node is not accepted itself, so it can accept nobody";
@@ -71,27 +71,32 @@ impl Serve<AcceptMember> for Agent {
                     member.name
                 )));
             }
-            let accepting = || (member_path(&member.id), Roster::accepting(member));
+            let accepting = || (member_path(&member.id), Roster::accept_edit(member));
             let edits = was.is_some().then(accepting).into_iter().collect();
             Ok((Accepted { name: member.name.clone(), id: member.id.to_string(), was }, edits))
         };
         let accepted = membership.replica.transact(actor, false, decide).await;
-        Ok(accepted.map_err(not_transacted)?.0)
+        Ok(accepted.map_err(transaction_error)?.0)
     }
 }
 
 impl Serve<RenameDataCenter> for Agent {
-    async fn serve(&self, caller: &Caller, request: RenameDataCenter) -> Answer<RenamedDataCenter> {
-        let membership = member(&self.node)?;
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: RenameDataCenter,
+    ) -> ApiResult<RenamedDataCenter> {
+        let membership = require_membership(&self.node)?;
         let name = datacenter_name(&request.name)
             .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
         let decide = move |_: &Replica, views: &Views| {
             let was = views.roster.datacenter_name.clone();
-            let edits = (was != name).then(|| (datacenter_path(), Roster::calling(&name)));
+            let edits =
+                (was != name).then(|| (datacenter_path(), Roster::rename_cluster_edit(&name)));
             Ok::<_, ApiError>((was, edits.into_iter().collect()))
         };
         let renamed = membership.replica.transact(caller.actor(), false, decide).await;
-        let (was, _) = renamed.map_err(not_transacted)?;
+        let (was, _) = renamed.map_err(transaction_error)?;
         let name = membership.roster().datacenter_name.clone();
         let datacenter = Named { name, id: membership.datacenter.to_string() };
         Ok(RenamedDataCenter { datacenter, was })
@@ -99,11 +104,11 @@ impl Serve<RenameDataCenter> for Agent {
 }
 
 impl Serve<RemoveMember> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemoveMember) -> Answer<Removed> {
+    async fn serve(&self, caller: &Caller, request: RemoveMember) -> ApiResult<Removed> {
         let (node, caller) = (self.node.clone(), caller.clone());
-        to_the_end(async move {
+        run_to_completion(async move {
             match request.confirm {
-                true => confirm(&node, &caller, request).await,
+                true => confirm_removal(&node, &caller, request).await,
                 false => remove(&node, &caller, request).await,
             }
         })
@@ -111,41 +116,51 @@ impl Serve<RemoveMember> for Agent {
     }
 }
 
-async fn confirm(node: &Node, caller: &Caller, request: RemoveMember) -> Answer<Removed> {
-    let membership = member(node)?;
+async fn confirm_removal(
+    node: &Node,
+    caller: &Caller,
+    request: RemoveMember,
+) -> ApiResult<Removed> {
+    let membership = require_membership(node)?;
     let roster = membership.roster();
-    let asked = roster.resolve(&request.node).map_err(|e| unresolved(&e))?;
+    let asked = roster.resolve(&request.node).map_err(|e| resolve_error(&e))?;
     let name = &asked.name;
     if asked.removals.is_empty() {
         let message = format!("nobody has asked to remove {name}");
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint(format!("`peerage remove {name}` does so")));
     }
-    if asked.is_current() && asked.was_asked_out_by(&membership.me) {
-        return Err(not_out_yet(asked));
+    if asked.is_current() && asked.has_removal_vote_from(&membership.me) {
+        return Err(still_member_error(asked));
     }
-    put_out(node, caller, asked.id, Word::Second).await
+    write_removal(node, caller, asked.id, RemovalVote::Second).await
 }
 
-async fn remove(node: &Node, caller: &Caller, request: RemoveMember) -> Answer<Removed> {
-    let membership = member(node)?;
+async fn remove(node: &Node, caller: &Caller, request: RemoveMember) -> ApiResult<Removed> {
+    let membership = require_membership(node)?;
     let roster = membership.roster();
-    let member = removable(&roster, membership.me, &request.node, Word::First)?;
+    let member = find_removable(&roster, membership.me, &request.node, RemovalVote::First)?;
     if !request.force {
-        reach::check_removal(&membership.horizon, &roster.datacenter_name, &member.name).await?;
+        partition_guard::check_removal(&membership.horizon, &roster.datacenter_name, &member.name)
+            .await?;
     }
-    put_out(node, caller, member.id, Word::First).await
+    write_removal(node, caller, member.id, RemovalVote::First).await
 }
 
 /// Whether this node requests a removal first, or confirms another node's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum RemovalVote {
     First,
     Second,
 }
 
-async fn put_out(node: &Node, caller: &Caller, id: NodeId, word: Word) -> Answer<Removed> {
-    let membership = member(node)?;
+async fn write_removal(
+    node: &Node,
+    caller: &Caller,
+    id: NodeId,
+    vote: RemovalVote,
+) -> ApiResult<Removed> {
+    let membership = require_membership(node)?;
     let me = membership.me;
     let mut expected = membership.members.alive();
     let is_there = expected.remove(&id);
@@ -153,41 +168,41 @@ async fn put_out(node: &Node, caller: &Caller, id: NodeId, word: Word) -> Answer
     let decide = move |_: &Replica, views: &Views| {
         // Another caller may have removed the member meanwhile.
         let roster = &views.roster;
-        let member = removable(roster, me, &id.to_string(), word)?;
+        let member = find_removable(roster, me, &id.to_string(), vote)?;
         let edits = vec![(member_path(&id), roster.removal(me, at_ms))];
         Ok::<_, ApiError>((member.name.clone(), edits))
     };
     let removed = membership.replica.transact(caller.actor(), true, decide).await;
-    let (name, acknowledged) = removed.map_err(not_transacted)?;
-    let deadline = Instant::now() + TELL_TIMEOUT;
-    let told: BTreeSet<NodeId> = match &acknowledged.receipts {
-        Some(receipts) => receipts.until(deadline, |nodes| nodes.is_superset(&expected)).await,
+    let (name, acknowledged) = removed.map_err(transaction_error)?;
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+    let notified: BTreeSet<NodeId> = match &acknowledged.receipts {
+        Some(receipts) => receipts.wait_until(deadline, |nodes| nodes.is_superset(&expected)).await,
         None => BTreeSet::new(),
     };
     // Report the roster's state after the write, once the member has had time to refute the
     // removal.
-    let deadline = Instant::now() + TELL_TIMEOUT;
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let mut views = membership.replica.views();
-    let may_object = |views: &Views| views.roster.member(&id).is_some_and(Member::may_object);
+    let may_object = |views: &Views| views.roster.member(&id).is_some_and(Member::can_refute);
     if is_there && may_object(&views.borrow()) {
         let _ = timeout_at(deadline, views.wait_for(|views| !may_object(views))).await;
     }
     let roster = views.borrow().roster.clone();
     if let Some(member) = roster.member(&id).filter(|member| member.is_current()) {
-        return Err(not_out_yet(member));
+        return Err(still_member_error(member));
     }
     Ok(Removed {
         name,
         id: id.to_string(),
         state: MemberState::Removed,
-        told: told.iter().map(|id| roster.name_of(id)).collect(),
+        told: notified.iter().map(|id| roster.name_of(id)).collect(),
     })
 }
 
 /// Explains why a node is still a member although this node has just requested its removal.
-fn not_out_yet(member: &Member) -> ApiError {
+fn still_member_error(member: &Member) -> ApiError {
     let Member { name, .. } = member;
-    if member.asked_out().is_none() {
+    if member.pending_removal().is_none() {
         let message = format!("{name} still belongs: its record does not hold the removal");
         return ApiError::new(ErrorCode::Refused, message);
     }
@@ -202,23 +217,29 @@ fn not_out_yet(member: &Member) -> ApiError {
 }
 
 /// Resolves a member and checks that this node may remove it.
-fn removable<'a>(roster: &'a Roster, me: NodeId, text: &str, word: Word) -> Answer<&'a Member> {
-    let member = roster.resolve(text).map_err(|e| unresolved(&e))?;
+fn find_removable<'a>(
+    roster: &'a Roster,
+    me: NodeId,
+    text: &str,
+    vote: RemovalVote,
+) -> ApiResult<&'a Member> {
+    let member = roster.resolve(text).map_err(|e| resolve_error(&e))?;
     if member.id == me {
         let message = format!("{} is this very node", member.name);
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint("`peerage leave` takes this node out; another node can remove it"));
     }
-    let is_second = word == Word::Second && member.removed_alone_by().is_some_and(|by| by != me);
-    if let (Standing::Removed(ending), false) = (&member.standing, is_second) {
+    let is_second =
+        vote == RemovalVote::Second && member.removed_alone_by().is_some_and(|by| by != me);
+    if let (MembershipState::Removed(ending), false) = (&member.standing, is_second) {
         let message = format!("{} was removed already, by {}", member.name, ending.who);
         return Err(ApiError::new(ErrorCode::Refused, message));
     }
     Ok(member)
 }
 
-fn current<'a>(roster: &'a Roster, text: &str) -> Answer<&'a Member> {
-    let member = roster.resolve(text).map_err(|e| unresolved(&e))?;
+fn find_current_member<'a>(roster: &'a Roster, text: &str) -> ApiResult<&'a Member> {
+    let member = roster.resolve(text).map_err(|e| resolve_error(&e))?;
     if member.is_current() {
         return Ok(member);
     }

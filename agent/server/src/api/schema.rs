@@ -5,10 +5,10 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Caller;
 use peerage_model::settings::{SECTIONS, Section};
 
-use super::{Agent, Answer, List, Serve};
+use super::{Agent, ApiResult, List, Serve};
 
 impl Serve<ListSections> for Agent {
-    async fn serve(&self, _: &Caller, request: ListSections) -> Answer<List<SectionInfo>> {
+    async fn serve(&self, _: &Caller, request: ListSections) -> ApiResult<List<SectionInfo>> {
         let wanted = request.section.trim_end_matches('/');
         let named = |section: &&Section| {
             section.name == wanted || section.name.starts_with(&format!("{wanted}/"))
@@ -25,6 +25,6 @@ impl Serve<ListSections> for Agent {
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint("`peerage settings schema` lists the sections"));
         }
-        Ok(List::made(found.into_iter().map(SectionInfo::of).collect()))
+        Ok(List::from_vec(found.into_iter().map(SectionInfo::of).collect()))
     }
 }

@@ -2,57 +2,59 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::secrets::{ExposedSecret, ListExposed, OF_USERS};
+use peerage_api::secrets::{ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
-use peerage_cluster::secrets::{self, Exposed, Sealer, Unopened};
+use peerage_cluster::secrets::{self, DecryptError, Sealer, SecretExposure};
 use peerage_crdt::{Document, Field, Path, Replica};
 use peerage_model::access::{Area, Caller, Resource, Subject, Verb};
 use peerage_model::approval::{Author, DeniedError, Secret, record_edits};
 use peerage_model::settings::{self, Section};
-use peerage_node::feed::Happening;
+use peerage_node::feed::FeedEvent;
 use peerage_node::replica::Edits;
 use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
 
-use super::failure::not_written;
-use super::write_options::{Returns, WriteOptions};
-use super::{Agent, Answer, List, Serve, Sight, admit};
+use super::failure::write_error;
+use super::write_options::{RevertScope, WriteOptions};
+use super::{Agent, ApiResult, List, Serve, VisibilityFilter, authorize};
 
 /// Maximum number of key holders listed in a message.
-const HOLDERS_NAMED: usize = 3;
+const HOLDERS_LISTED_MAX: usize = 3;
 
 impl Serve<ListExposed> for Agent {
-    async fn serve(&self, _: &Caller, _: ListExposed) -> Answer<List<ExposedSecret>> {
-        let Some(membership) = self.node.membership() else { return Ok(List::made(Vec::new())) };
+    async fn serve(&self, _: &Caller, _: ListExposed) -> ApiResult<List<ExposedSecret>> {
+        let Some(membership) = self.node.membership() else {
+            return Ok(List::from_vec(Vec::new()));
+        };
         let roster = membership.roster();
         let access = self.sign_in.rights().policy().access;
         let look = move |replica: &Replica| {
             let named = |path: &Path| match Subject::at(path) {
-                Some(Subject::User(id)) => format!("{OF_USERS}{}", access.name_of(&id)),
+                Some(Subject::User(id)) => format!("{USER_PATH_PREFIX}{}", access.name_of(&id)),
                 _ => path.to_string(),
             };
-            let told = |Exposed { path, field, to }: Exposed| ExposedSecret {
+            let to_api = |SecretExposure { path, field, to }: SecretExposure| ExposedSecret {
                 path: named(&path),
                 field: field.to_string(),
                 known_to: to.iter().map(|node| roster.name_of(node)).collect(),
             };
-            secrets::exposed(replica, &roster).into_iter().map(told).collect()
+            secrets::exposed_secrets(replica, &roster).into_iter().map(to_api).collect()
         };
-        Ok(List::made(membership.replica.read(look).await.map_err(not_written)?))
+        Ok(List::from_vec(membership.replica.read(look).await.map_err(write_error)?))
     }
 }
 
 impl Agent {
     /// Checks that the caller may see a document's secrets, and emits an event that records it.
-    pub(super) fn admit_revealing(&self, caller: &Caller, path: &str) -> Answer<()> {
+    pub(super) fn authorize_reveal(&self, caller: &Caller, path: &str) -> ApiResult<()> {
         let policy = self.sign_in.rights().policy();
-        admit(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
+        authorize(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
         let message = format!("the secrets of {path} were shown to {}", caller.actor().who);
-        let happening = Happening::here("secrets", &self.node.name(), message);
-        let happening = Happening { data: json!({ "path": path }), ..happening };
-        self.node.happenings().tell(happening, self.node.now().wall_ms);
+        let event = FeedEvent::local("secrets", &self.node.name(), message);
+        let event = FeedEvent { data: json!({ "path": path }), ..event };
+        self.node.events().publish(event, self.node.now().wall_ms);
         Ok(())
     }
 }
@@ -69,7 +71,9 @@ pub(super) fn reveal(
         let Ok(field) = Field::named(name) else { continue };
         match replica.open(path, &field, value) {
             Ok(opened) => *value = opened,
-            Err(unopened) => drop(why.insert(name.clone(), in_words(&unopened, roster))),
+            Err(unopened) => {
+                drop(why.insert(name.clone(), decrypt_error_message(&unopened, roster)))
+            }
         }
     }
     why
@@ -77,7 +81,7 @@ pub(super) fn reveal(
 
 /// Returns whether this sealed value is in the document's history, in which case it may be written
 /// back unchanged.
-fn is_known(document: Option<&Document>, field: &Field, value: &Value) -> bool {
+fn is_in_history(document: Option<&Document>, field: &Field, value: &Value) -> bool {
     let mut history = document.into_iter().flat_map(Document::history);
     history.any(|(change, _)| change.set.get(field) == Some(value))
 }
@@ -99,18 +103,22 @@ fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: b
 ///
 /// # Errors
 /// The caller would redirect a secret that it may not read, or gives one that does not decrypt.
-pub(super) fn protect(replica: &Replica, mut edits: Edits, options: WriteOptions) -> Answer<Edits> {
-    let WriteOptions { sight, all_secret: are_secret, returns } = options;
+pub(super) fn protect(
+    replica: &Replica,
+    mut edits: Edits,
+    options: WriteOptions,
+) -> ApiResult<Edits> {
+    let WriteOptions { visibility: sight, all_secret: are_secret, revert: returns } = options;
     let (roster, mut supplied) = (&*sight.policy.roster, BTreeSet::new());
-    let (mut sealer, are_any) = (Sealer::new(replica, roster), secrets::are_used(replica));
+    let (mut sealer, are_any) = (Sealer::new(replica, roster), secrets::has_secrets(replica));
     for (path, edit) in edits.iter_mut().filter(|(path, _)| !path.is_reserved()) {
         let document = replica.document(path);
         let is_free = Section::of(path.as_str()).is_none();
         for (field, value) in &mut edit.set {
             if is_sealed(value) {
-                if !is_known(document, field, value) {
+                if !is_in_history(document, field, value) {
                     let opened = replica.open(path, field, value);
-                    opened.map_err(|why| unopened(&why, field.as_str(), roster))?;
+                    opened.map_err(|why| decrypt_error(&why, field.as_str(), roster))?;
                 }
                 continue;
             }
@@ -142,10 +150,11 @@ pub(super) fn protect(replica: &Replica, mut edits: Edits, options: WriteOptions
         name: &sight.caller.actor().who,
         can_read_secrets: &|path| sight.can_read_secrets(path),
         supplied: &supplied,
-        is_revert: returns == Returns::Whole,
+        is_revert: returns == RevertScope::Whole,
     };
-    let records = record_edits(replica, &edits, author).map_err(|error| denied(&error, sight))?;
-    edits.extend(records.into_iter().chain(sealer.made()));
+    let records =
+        record_edits(replica, &edits, author).map_err(|error| denied_error(&error, sight))?;
+    edits.extend(records.into_iter().chain(sealer.into_new_epoch()));
     Ok(edits)
 }
 
@@ -155,13 +164,13 @@ pub(super) fn check_revert(
     replica: &Replica,
     mut edits: Edits,
     options: WriteOptions,
-) -> Answer<()> {
+) -> ApiResult<()> {
     let is_guarded = |path: &Path| Section::of(path.as_str()).and_then(Section::destination_fields);
     edits.retain(|(path, _)| is_guarded(path).is_some());
     protect(replica, edits, options).map(drop)
 }
 
-fn denied(error: &DeniedError, sight: &Sight) -> ApiError {
+fn denied_error(error: &DeniedError, sight: &VisibilityFilter) -> ApiError {
     let DeniedError { path, secret, .. } = error;
     if !sight.can_read(path.as_str()) {
         let message = "this write would bring a stored secret to another place";
@@ -177,16 +186,18 @@ fn denied(error: &DeniedError, sight: &Sight) -> ApiError {
     ApiError::new(ErrorCode::Forbidden, error.to_string()).hint(hint)
 }
 
-fn unopened(why: &Unopened, field: &str, roster: &Roster) -> ApiError {
-    let message = format!("the secret {field} cannot be written: {}", in_words(why, roster));
+fn decrypt_error(why: &DecryptError, field: &str, roster: &Roster) -> ApiError {
+    let message =
+        format!("the secret {field} cannot be written: {}", decrypt_error_message(why, roster));
     ApiError::new(ErrorCode::Refused, message).hint("give the value itself")
 }
 
-fn in_words(why: &Unopened, roster: &Roster) -> String {
+fn decrypt_error_message(why: &DecryptError, roster: &Roster) -> String {
     match why {
-        Unopened::NoKey(holders) => {
+        DecryptError::NoKey(holders) => {
             let names = holders.iter().filter(|node| roster.is_current(node));
-            let names: Vec<String> = names.take(HOLDERS_NAMED).map(|n| roster.name_of(n)).collect();
+            let names: Vec<String> =
+                names.take(HOLDERS_LISTED_MAX).map(|n| roster.name_of(n)).collect();
             match names.as_slice() {
                 [] => "no member has its key".to_owned(),
                 names => format!(
@@ -195,7 +206,7 @@ fn in_words(why: &Unopened, roster: &Roster) -> String {
                 ),
             }
         }
-        Unopened::Strange => {
+        DecryptError::Strange => {
             "it was sealed for another document, or in another Data Center".to_owned()
         }
     }

@@ -5,12 +5,14 @@ use std::future::Future;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use peerage_api::events::Told;
-use peerage_api::{ApiError, Item, Large, Listed, Operation, Part, Raw, Shape, Streamed, Whole};
+use peerage_api::events::StreamEntry;
+use peerage_api::{
+    ApiError, Item, JsonResponse, Large, Listed, Operation, Part, Raw, Shape, Streamed,
+};
 use peerage_model::access::Caller;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::{Due, List};
+use super::{Lazy, List};
 
 /// A handler for the operation `O`.
 ///
@@ -18,51 +20,54 @@ use super::{Due, List};
 /// caller disconnects, so work that must complete has to be spawned as a task.
 pub trait Serve<O: Operation>
 where
-    O::Answer: Form,
+    O::Answer: ReplyShape,
 {
     /// Runs the operation.
     ///
     /// # Errors
     /// A user-facing error if the operation fails.
-    fn serve(&self, caller: &Caller, operation: O)
-    -> impl Future<Output = Answer<Reply<O>>> + Send;
+    fn serve(
+        &self,
+        caller: &Caller,
+        operation: O,
+    ) -> impl Future<Output = ApiResult<Reply<O>>> + Send;
 }
 
 /// The result of an API handler.
-pub type Answer<T> = Result<T, ApiError>;
+pub type ApiResult<T> = Result<T, ApiError>;
 
 /// The type that the handler of an operation returns.
-pub type Reply<O> = <<O as Operation>::Answer as Form>::Reply;
+pub type Reply<O> = <<O as Operation>::Answer as ReplyShape>::Reply;
 
 /// Maps a response shape to the type that holds the response until it is sent.
-pub trait Form: Shape {
+pub trait ReplyShape: Shape {
     /// The response, which may be built lazily.
     type Reply: Send;
 }
 
-impl<T: Part> Form for Whole<T> {
+impl<T: Part> ReplyShape for JsonResponse<T> {
     type Reply = T;
 }
 
-impl<T: Part> Form for Large<T> {
-    type Reply = Due<T>;
+impl<T: Part> ReplyShape for Large<T> {
+    type Reply = Lazy<T>;
 }
 
-impl<T: Item> Form for Listed<T> {
+impl<T: Item> ReplyShape for Listed<T> {
     type Reply = List<T>;
 }
 
-impl<T: Item> Form for Streamed<T> {
-    type Reply = Items<T>;
+impl<T: Item> ReplyShape for Streamed<T> {
+    type Reply = ItemStream<T>;
 }
 
-impl Form for Raw {
-    type Reply = FileSent;
+impl ReplyShape for Raw {
+    type Reply = FileDownload;
 }
 
 /// A file download.
 #[derive(Debug)]
-pub struct FileSent {
+pub struct FileDownload {
     /// The suggested file name.
     pub name: String,
     /// The open file, positioned at its start.
@@ -74,17 +79,17 @@ pub struct FileSent {
 }
 
 /// A streamed response.
-pub struct Items<T> {
+pub struct ItemStream<T> {
     /// The steps, in order. The agent never waits for a reader: items that a slow reader misses are
     /// reported as a gap.
-    pub steps: mpsc::Receiver<Step<Due<T>>>,
+    pub steps: mpsc::Receiver<StreamStep<Lazy<T>>>,
     /// When the stream ends.
-    pub end: End,
+    pub end: StreamLimits,
 }
 
 /// The limits that the reader requested for a stream. The stream may end earlier.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct End {
+pub struct StreamLimits {
     /// End after this duration.
     pub after: Option<Duration>,
     /// End after this many items that are visible to the reader.
@@ -94,9 +99,9 @@ pub struct End {
 /// One step of a stream: a cursor and an optional item. A reader can pass the cursor back to resume
 /// after it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Step<T> {
+pub struct StreamStep<T> {
     /// The cursor.
     pub id: String,
     /// The payload, or `None` if the step only advances the cursor.
-    pub told: Option<Told<T>>,
+    pub told: Option<StreamEntry<T>>,
 }

@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_api::commit_confirm::UnconfirmedChange;
 use peerage_api::settings::{
     Conflict, Document, Edit, FieldMeta, Fields, GetDocument, GetHistory, HistoryEntry,
     ListConflicts, ListDocuments, LosingEdit, RemoveDocument, Revert, SetFields, SettleConflict,
     StampedDocument, WriteOutcome, WrittenChange,
 };
-use peerage_api::trial::Tried;
 use peerage_api::{ApiError, ErrorCode, Span};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::change::INLINE_BYTES_MAX;
-use peerage_crdt::{self as replica, Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, Trials};
+use peerage_crdt::{
+    self as replica, Dot, Field, Path, Replica, SignedChange, TRIAL_MAX, TrialMode,
+};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::Caller;
 use peerage_model::settings;
@@ -24,37 +26,38 @@ use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
 use super::commit::{outcome_of_one, transact};
-use super::failure::{bad_name, member, not_written};
-use super::write_options::{Returns, WriteOptions};
-use super::{Agent, Answer, Due, List, Serve, Sight, fitting, secrets};
+use super::failure::{bad_name, require_membership, write_error};
+use super::write_options::{RevertScope, WriteOptions};
+use super::{Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, secrets, validation};
 
 /// Estimated size of one field's metadata (author and time), in bytes.
 const META_BYTES: usize = 160;
 
 impl Serve<ListDocuments> for Agent {
-    async fn serve(&self, _: &Caller, request: ListDocuments) -> Answer<List<Document>> {
-        documents(&self.node, request).await
+    async fn serve(&self, _: &Caller, request: ListDocuments) -> ApiResult<List<Document>> {
+        list_documents(&self.node, request).await
     }
 }
 
-async fn documents(node: &Node, request: ListDocuments) -> Answer<List<Document>> {
-    let Some(membership) = node.membership() else { return Ok(List::made(Vec::new())) };
+async fn list_documents(node: &Node, request: ListDocuments) -> ApiResult<List<Document>> {
+    let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
     if request.prefix.starts_with('@') {
         return Err(bad_name(&replica::NameError::Reserved));
     }
     if let Some(at) = request.at {
         let (now_ms, roster) = (node.now().wall_ms, membership.roster());
         let at_ms = at.ms(now_ms);
-        let look = move |replica: &Replica| then(replica, &roster, &request.prefix, at_ms, now_ms);
-        return Ok(List::made(membership.replica.read(look).await.map_err(not_written)?));
+        let look =
+            move |replica: &Replica| documents_at(replica, &roster, &request.prefix, at_ms, now_ms);
+        return Ok(List::from_vec(membership.replica.read(look).await.map_err(write_error)?));
     }
-    let look = membership.replica.read(move |replica| look_at_all(replica, &request.prefix));
-    let look = look.await.map_err(not_written)?;
-    Ok(listed(look, membership.roster(), request.full))
+    let look = membership.replica.read(move |replica| snapshot_documents(replica, &request.prefix));
+    let look = look.await.map_err(write_error)?;
+    Ok(snapshot_to_list(look, membership.roster(), request.full))
 }
 
 /// Returns the documents as of `at_ms`. Omits documents whose history has been discarded.
-pub(super) fn then(
+pub(super) fn documents_at(
     replica: &Replica,
     roster: &Roster,
     prefix: &str,
@@ -62,26 +65,31 @@ pub(super) fn then(
     now_ms: u64,
 ) -> Vec<Document> {
     let document = |(path, document): (&Path, &replica::Document)| {
-        let (fields, lost) = document.at_time(at_ms, now_ms, Trials::AsThen);
+        let (fields, lost) = document.at_time(at_ms, now_ms, TrialMode::AsThen);
         let lost: Vec<String> = lost.into_iter().map(Field::to_string).collect();
-        let fields = for_readers(path, &fields, roster);
+        let fields = fields_to_api(path, &fields, roster);
         let was_there = !fields.is_empty() || !lost.is_empty();
         let (path, meta, faults) = (path.to_string(), None, Vec::new());
         was_there.then_some(Document { path, fields, meta, faults, lost })
     };
-    replica.kept_documents(prefix).filter_map(document).collect()
+    replica.stored_documents(prefix).filter_map(document).collect()
 }
 
 /// Takes a snapshot of the documents below `prefix`.
-pub(super) fn look_at_all(replica: &Replica, prefix: &str) -> Vec<Says> {
+pub(super) fn snapshot_documents(replica: &Replica, prefix: &str) -> Vec<DocumentFragment> {
     let mut look = Vec::new();
-    replica.documents(prefix).for_each(|(_, document)| look.extend(says(document)));
+    replica.documents(prefix).for_each(|(_, document)| look.extend(snapshot_document(document)));
     look
 }
 
 /// Converts a snapshot to a lazy list of documents. `full` adds the author of each field.
-pub(super) fn listed(look: Vec<Says>, roster: Arc<Roster>, full: bool) -> List<Document> {
-    let held_bytes = size_of_val(&*look) + look.iter().map(Says::names_bytes).sum::<usize>();
+pub(super) fn snapshot_to_list(
+    look: Vec<DocumentFragment>,
+    roster: Arc<Roster>,
+    full: bool,
+) -> List<Document> {
+    let held_bytes =
+        size_of_val(&*look) + look.iter().map(DocumentFragment::names_bytes).sum::<usize>();
     let mut look = look.into_iter().peekable();
     let documents = std::iter::from_fn(move || {
         let mut document = vec![look.next()?];
@@ -89,12 +97,12 @@ pub(super) fn listed(look: Vec<Says>, roster: Arc<Roster>, full: bool) -> List<D
             document.push(more);
         }
         let roster = roster.clone();
-        let bytes = bytes_of(&document) + if full { meta_bytes(&document) } else { 0 };
-        Some(Due::new(bytes, move || {
+        let bytes = json_size_estimate(&document) + if full { meta_bytes(&document) } else { 0 };
+        Some(Lazy::new(bytes, move || {
             let path = document[0].change.path.to_string();
             let fields = fields_of(&document, &roster);
-            let meta = full.then(|| meta_of(&document, &roster));
-            let (faults, lost) = (fitting::faults(&path, &fields), Vec::new());
+            let meta = full.then(|| field_metadata(&document, &roster));
+            let (faults, lost) = (validation::violation_messages(&path, &fields), Vec::new());
             Document { faults, path, fields, meta, lost }
         }))
     });
@@ -102,63 +110,70 @@ pub(super) fn listed(look: Vec<Says>, roster: Arc<Roster>, full: bool) -> List<D
 }
 
 impl Serve<GetDocument> for Agent {
-    async fn serve(&self, caller: &Caller, request: GetDocument) -> Answer<Due<StampedDocument>> {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: GetDocument,
+    ) -> ApiResult<Lazy<StampedDocument>> {
         if request.reveal {
             let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
-            self.admit_revealing(caller, path.as_str())?;
+            self.authorize_reveal(caller, path.as_str())?;
         }
-        document(&self.node, request).await
+        get_document(&self.node, request).await
     }
 }
 
-async fn document(node: &Node, request: GetDocument) -> Answer<Due<StampedDocument>> {
+async fn get_document(node: &Node, request: GetDocument) -> ApiResult<Lazy<StampedDocument>> {
     let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
-    let membership = member(node)?;
+    let membership = require_membership(node)?;
     let roster = membership.roster();
-    let look = membership.replica.read(move |replica| shown(replica, roster, path, request));
-    look.await.map_err(not_written)?
+    let look =
+        membership.replica.read(move |replica| document_to_api(replica, roster, path, request));
+    look.await.map_err(write_error)?
 }
 
 /// Returns a document's current state, or its state right after an earlier change.
-pub(super) fn shown(
+pub(super) fn document_to_api(
     replica: &Replica,
     roster: Arc<Roster>,
     path: Path,
     request: GetDocument,
-) -> Answer<Due<StampedDocument>> {
+) -> ApiResult<Lazy<StampedDocument>> {
     if let Some(stamp) = request.at {
-        return as_of(replica, &roster, &path, &request.path, stamp, request.reveal);
+        return document_as_of(replica, &roster, &path, &request.path, stamp, request.reveal);
     }
     let document = replica.document(&path).filter(|document| document.exists());
     let found = document.and_then(|document| {
         let (stamp, in_force) =
-            (document.stamp()?.to_string(), settings::in_force(&path, document));
-        let mut wrong = fitting::dangling(replica, &path, document);
+            (document.stamp()?.to_string(), settings::last_valid_state(&path, document));
+        let mut wrong = validation::dangling_references(replica, &path, document);
         wrong.extend(
-            settings::by_own_schema(replica, &path, document).iter().map(ToString::to_string),
+            settings::validate_by_custom_schema(replica, &path, document)
+                .iter()
+                .map(ToString::to_string),
         );
-        let also = (tried(document, &roster), wrong);
-        Some((stamp, document.tag(), says(document), in_force, also))
+        let also = (unconfirmed_changes(document, &roster), wrong);
+        Some((stamp, document.tag(), snapshot_document(document), in_force, also))
     });
     let (stamp, etag, look, in_force, (tried, dangling)) =
         found.ok_or_else(|| no_document(&request.path))?;
     let full = request.full;
-    let bytes = bytes_of(&look) + if full { meta_bytes(&look) } else { 0 };
+    let bytes = json_size_estimate(&look) + if full { meta_bytes(&look) } else { 0 };
     let (mut opened, mut unopened) = (Fields::new(), BTreeMap::new());
     if request.reveal {
         opened = fields_of(&look, &roster);
         opened.retain(|_, value| is_sealed(value));
         unopened = secrets::reveal(replica, &roster, &path, &mut opened);
     }
-    Ok(Due::new(bytes, move || {
+    Ok(Lazy::new(bytes, move || {
         let mut fields = fields_of(&look, &roster);
         fields.extend(opened);
         StampedDocument {
             stamp,
             etag,
-            meta: full.then(|| meta_of(&look, &roster)),
-            faults: [fitting::faults(path.as_str(), &fields), dangling].concat(),
-            in_force: in_force.map(|fields| for_readers(&path, &fields, &roster)),
+            meta: full.then(|| field_metadata(&look, &roster)),
+            faults: [validation::violation_messages(path.as_str(), &fields), dangling].concat(),
+            in_force: in_force.map(|fields| fields_to_api(&path, &fields, &roster)),
             tried,
             unopened,
             path: path.to_string(),
@@ -168,46 +183,50 @@ pub(super) fn shown(
 }
 
 /// Returns a document as of an earlier change, without authorship, which its history provides.
-fn as_of(
+fn document_as_of(
     replica: &Replica,
     roster: &Roster,
     at: &Path,
     path: &str,
     stamp: String,
     reveal: bool,
-) -> Answer<Due<StampedDocument>> {
+) -> ApiResult<Lazy<StampedDocument>> {
     let document = replica.document(at);
-    let then = as_it_was(document, path, &stamp, Trials::AsThen)?;
+    let then = fields_as_of(document, path, &stamp, TrialMode::AsThen)?;
     let etag = document.map(replica::Document::tag).unwrap_or_default();
-    let mut fields = for_readers(at, &then, roster);
+    let mut fields = fields_to_api(at, &then, roster);
     let unopened = match reveal {
         true => secrets::reveal(replica, roster, at, &mut fields),
         false => BTreeMap::new(),
     };
-    let (path, faults) = (at.to_string(), fitting::faults(at.as_str(), &fields));
+    let (path, faults) = (at.to_string(), validation::violation_messages(at.as_str(), &fields));
     let (meta, in_force, tried) = (None, None, Vec::new());
     let document =
         StampedDocument { path, stamp, etag, fields, meta, faults, in_force, tried, unopened };
-    Ok(Due::made(document))
+    Ok(Lazy::ready(document))
 }
 
 impl Serve<SetFields> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetFields) -> Answer<WriteOutcome> {
-        set(&self.node, &self.sight(caller), request).await
+    async fn serve(&self, caller: &Caller, request: SetFields) -> ApiResult<WriteOutcome> {
+        set_fields(&self.node, &self.visibility(caller), request).await
     }
 }
 
-async fn set(node: &Node, sight: &Sight, request: SetFields) -> Answer<WriteOutcome> {
+async fn set_fields(
+    node: &Node,
+    sight: &VisibilityFilter,
+    request: SetFields,
+) -> ApiResult<WriteOutcome> {
     let SetFields { path, set, unset, if_match, wait, timeout, try_for, secret } = request;
     if set.is_empty() && unset.is_empty() {
         return Err(ApiError::new(ErrorCode::BadRequest, "no field to set or to unset was given"));
     }
     let until_ms = try_for
-        .map(lasting)
+        .map(parse_trial_duration)
         .transpose()?
         .map(|lasts| node.now().wall_ms + lasts.as_millis() as u64);
     let mut edit = replica::Edit { if_tag: if_match, until_ms, ..replica::Edit::default() };
-    edit.set = named(set)?;
+    edit.set = parse_fields(set)?;
     for name in unset {
         let field = Field::named(&name).map_err(|e| bad_name(&e))?;
         if edit.set.contains_key(&field) {
@@ -217,15 +236,15 @@ async fn set(node: &Node, sight: &Sight, request: SetFields) -> Answer<WriteOutc
         edit.unset.insert(field);
     }
     let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
+    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
         let options = WriteOptions { all_secret: secret, ..WriteOptions::new(sight) };
-        fitting::fitted(replica, vec![(path, edit)], options)
+        validation::prepare_edits(replica, vec![(path, edit)], options)
     };
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
 /// Validates the requested duration of a trial.
-pub(super) fn lasting(span: Span) -> Answer<Duration> {
+pub(super) fn parse_trial_duration(span: Span) -> ApiResult<Duration> {
     let lasts = span.duration();
     if lasts.is_zero() || lasts > TRIAL_MAX {
         let message = format!("a change is tried for a second to a day, not for {span}");
@@ -235,14 +254,14 @@ pub(super) fn lasting(span: Span) -> Answer<Duration> {
 }
 
 /// Returns a document's unconfirmed (trial) changes.
-fn tried(document: &replica::Document, roster: &Roster) -> Vec<Tried> {
-    let tried = |tried: replica::Tried| {
+fn unconfirmed_changes(document: &replica::Document, roster: &Roster) -> Vec<UnconfirmedChange> {
+    let tried = |tried: replica::ActiveTrial| {
         let (change, fields) = (tried.change, tried.fields);
         let trial = change.trial.as_ref()?;
         let before = trial.before.iter().filter(|(field, _)| fields.contains(field));
-        Some(Tried {
+        Some(UnconfirmedChange {
             until: rfc3339(trial.until_ms),
-            before: for_readers(&change.path, before, roster),
+            before: fields_to_api(&change.path, before, roster),
             fields: fields.into_iter().map(Field::to_string).collect(),
             writer: roster.name_of(&change.dot.writer.node),
             actor: change.actor.who.clone(),
@@ -252,7 +271,7 @@ fn tried(document: &replica::Document, roster: &Roster) -> Vec<Tried> {
 }
 
 /// Parses the field names and converts them to their canonical form.
-pub(super) fn named(fields: Fields) -> Answer<BTreeMap<Field, Value>> {
+pub(super) fn parse_fields(fields: Fields) -> ApiResult<BTreeMap<Field, Value>> {
     let mut named = BTreeMap::new();
     for (name, value) in fields {
         let field = Field::named(&name).map_err(|e| bad_name(&e))?;
@@ -267,23 +286,27 @@ pub(super) fn named(fields: Fields) -> Answer<BTreeMap<Field, Value>> {
 }
 
 impl Serve<RemoveDocument> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemoveDocument) -> Answer<WriteOutcome> {
-        remove(&self.node, &self.sight(caller), request).await
+    async fn serve(&self, caller: &Caller, request: RemoveDocument) -> ApiResult<WriteOutcome> {
+        remove(&self.node, &self.visibility(caller), request).await
     }
 }
 
-async fn remove(node: &Node, sight: &Sight, request: RemoveDocument) -> Answer<WriteOutcome> {
+async fn remove(
+    node: &Node,
+    sight: &VisibilityFilter,
+    request: RemoveDocument,
+) -> ApiResult<WriteOutcome> {
     let RemoveDocument { path, force, if_match, wait, timeout } = request;
     let path = Path::setting(&path).map_err(|e| bad_name(&e))?;
     let named = path.clone();
-    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
+    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
         let removal = replica::Edit { remove: true, ..replica::Edit::default() };
         let referring =
-            if force { fitting::all_referring(replica, &path) } else { BTreeSet::new() };
+            if force { validation::transitive_referrers(replica, &path) } else { BTreeSet::new() };
         referring.iter().try_for_each(|path| sight.admit_indirect_write(path))?;
         let also = referring.into_iter().map(|path| (path, removal.clone())).collect::<Vec<_>>();
         let first = (path, replica::Edit { if_tag: if_match, ..removal });
-        fitting::fitted(replica, [vec![first], also].concat(), WriteOptions::new(sight))
+        validation::prepare_edits(replica, [vec![first], also].concat(), WriteOptions::new(sight))
     };
     let mut committed = transact(node, sight, wait, timeout, decide).await?;
     committed.written.retain(|written| written.path == named);
@@ -291,34 +314,38 @@ async fn remove(node: &Node, sight: &Sight, request: RemoveDocument) -> Answer<W
 }
 
 impl Serve<Revert> for Agent {
-    async fn serve(&self, caller: &Caller, request: Revert) -> Answer<WriteOutcome> {
-        revert(&self.node, &self.sight(caller), request).await
+    async fn serve(&self, caller: &Caller, request: Revert) -> ApiResult<WriteOutcome> {
+        revert(&self.node, &self.visibility(caller), request).await
     }
 }
 
-async fn revert(node: &Node, sight: &Sight, request: Revert) -> Answer<WriteOutcome> {
+async fn revert(node: &Node, sight: &VisibilityFilter, request: Revert) -> ApiResult<WriteOutcome> {
     let Revert { path, stamp, if_match, wait, timeout } = request;
     let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
-    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
-        let edit = reverting(replica.document(&at), &path, &stamp)?;
+    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
+        let edit = revert_edit(replica.document(&at), &path, &stamp)?;
         let edits = vec![(at, replica::Edit { if_tag: if_match, ..edit })];
-        fitting::fitted(replica, edits, WriteOptions::revert(sight))
+        validation::prepare_edits(replica, edits, WriteOptions::revert(sight))
     };
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
 impl Serve<SettleConflict> for Agent {
-    async fn serve(&self, caller: &Caller, request: SettleConflict) -> Answer<WriteOutcome> {
-        settle(&self.node, &self.sight(caller), request).await
+    async fn serve(&self, caller: &Caller, request: SettleConflict) -> ApiResult<WriteOutcome> {
+        resolve_conflict(&self.node, &self.visibility(caller), request).await
     }
 }
 
-async fn settle(node: &Node, sight: &Sight, request: SettleConflict) -> Answer<WriteOutcome> {
+async fn resolve_conflict(
+    node: &Node,
+    sight: &VisibilityFilter,
+    request: SettleConflict,
+) -> ApiResult<WriteOutcome> {
     let SettleConflict { path, field, take, value, wait, timeout } = request;
     let at = Path::setting(&path).map_err(|e| bad_name(&e))?;
     let field = Field::named(&field).map_err(|e| bad_name(&e))?;
     let me = node.id();
-    let decide = move |replica: &Replica, _: &Views, sight: &Sight| {
+    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);
         let conflict = conflict.ok_or_else(|| {
@@ -326,7 +353,7 @@ async fn settle(node: &Node, sight: &Sight, request: SettleConflict) -> Answer<W
                 .hint("`peerage settings conflicts` shows those that are open")
         })?;
         let value = match (take, value) {
-            (Some(take), None) => taken(&conflict, &take, me)?,
+            (Some(take), None) => chosen_value(&conflict, &take, me)?,
             (None, Some(value)) => Some(value),
             _ => {
                 let message = "either `take` or `value` says what the field is to hold";
@@ -338,16 +365,16 @@ async fn settle(node: &Node, sight: &Sight, request: SettleConflict) -> Answer<W
             Some(value) => drop(edit.set.insert(field, value)),
             None => drop(edit.unset.insert(field)),
         }
-        let options = WriteOptions { returns: Returns::OneField, ..WriteOptions::new(sight) };
-        fitting::fitted(replica, vec![(at, edit)], options)
+        let options = WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(sight) };
+        validation::prepare_edits(replica, vec![(at, edit)], options)
     };
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
 /// Returns the value of the side that `take` selects, or `None` if that side unset the field.
-fn taken(conflict: &replica::Conflict, take: &str, me: NodeId) -> Answer<Option<Value>> {
+fn chosen_value(conflict: &replica::Conflict, take: &str, me: NodeId) -> ApiResult<Option<Value>> {
     let sides = || std::iter::once(&conflict.winner).chain(&conflict.losers);
-    let is_meant = |side: &&replica::Side| match take {
+    let is_meant = |side: &&replica::ConflictSide| match take {
         "mine" => side.change.dot.writer.node == me,
         "theirs" => side.change.dot.writer.node != me,
         stamp => side.change.stamp().to_string() == stamp,
@@ -372,24 +399,24 @@ fn taken(conflict: &replica::Conflict, take: &str, me: NodeId) -> Answer<Option<
 }
 
 /// Returns the edit that restores a document to its state after an earlier change.
-fn reverting(
+fn revert_edit(
     document: Option<&replica::Document>,
     path: &str,
     stamp: &str,
-) -> Answer<replica::Edit> {
-    let then = as_it_was(document, path, stamp, Trials::Over)?;
+) -> ApiResult<replica::Edit> {
+    let then = fields_as_of(document, path, stamp, TrialMode::Over)?;
     let now = document.into_iter().flat_map(replica::Document::fields).map(|(field, _, _)| field);
     let unset = now.filter(|field| !then.contains_key(*field)).cloned().collect();
     Ok(replica::Edit { set: then, unset, ..replica::Edit::default() })
 }
 
 /// Returns the fields that a document had right after an earlier change.
-fn as_it_was(
+fn fields_as_of(
     document: Option<&replica::Document>,
     path: &str,
     stamp: &str,
-    trials: Trials,
-) -> Answer<BTreeMap<Field, Value>> {
+    trials: TrialMode,
+) -> ApiResult<BTreeMap<Field, Value>> {
     let document = document.ok_or_else(|| no_document(path))?;
     let then = document.as_of(stamp, trials).ok_or_else(|| {
         let message = format!("{path} has no change {stamp:?} that is still kept");
@@ -409,36 +436,37 @@ fn as_it_was(
 }
 
 impl Serve<GetHistory> for Agent {
-    async fn serve(&self, _: &Caller, request: GetHistory) -> Answer<List<HistoryEntry>> {
+    async fn serve(&self, _: &Caller, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
         history(&self.node, request).await
     }
 }
 
-async fn history(node: &Node, request: GetHistory) -> Answer<List<HistoryEntry>> {
+async fn history(node: &Node, request: GetHistory) -> ApiResult<List<HistoryEntry>> {
     let path = Path::setting(&request.path).map_err(|e| bad_name(&e))?;
-    let membership = member(node)?;
+    let membership = require_membership(node)?;
     let roster = membership.roster();
-    let look =
-        membership.replica.read(move |replica| written(replica, roster, &path, &request.path));
-    look.await.map_err(not_written)?
+    let look = membership
+        .replica
+        .read(move |replica| document_history(replica, roster, &path, &request.path));
+    look.await.map_err(write_error)?
 }
 
 /// Returns a document's history, newest first.
-pub(super) fn written(
+pub(super) fn document_history(
     replica: &Replica,
     roster: Arc<Roster>,
     path: &Path,
     named: &str,
-) -> Answer<List<HistoryEntry>> {
+) -> ApiResult<List<HistoryEntry>> {
     let document = replica.document(path).ok_or_else(|| no_document(named))?;
-    let shows = |change: &SignedChange, current| current && !document.is_over(change);
+    let shows = |change: &SignedChange, current| current && !document.is_expired_trial(change);
     let history = document.history();
     let mut look: Vec<_> =
         history.map(|(change, current)| (change.clone(), shows(change, current))).collect();
     look.reverse();
     let entry = move |(change, current): (SignedChange, bool)| {
         let roster = roster.clone();
-        Due::new(change.size_bytes(), move || {
+        Lazy::new(change.size_bytes(), move || {
             let WrittenChange { set, unset, removed } = written_change(&change, &roster);
             HistoryEntry {
                 stamp: change.stamp().to_string(),
@@ -447,7 +475,7 @@ pub(super) fn written(
                 actor: change.actor.who.clone(),
                 set,
                 unset,
-                left_out: change.left_out().map(Field::to_string).collect(),
+                left_out: change.omitted_fields().map(Field::to_string).collect(),
                 removed,
                 current,
                 tried_until: change.trial.as_ref().map(|trial| rfc3339(trial.until_ms)),
@@ -459,38 +487,38 @@ pub(super) fn written(
 }
 
 /// A snapshot of a conflict: the field and the competing changes, winner first.
-type Contested = (Field, Vec<SignedChange>);
+type ConflictSnapshot = (Field, Vec<SignedChange>);
 
 impl Serve<ListConflicts> for Agent {
-    async fn serve(&self, _: &Caller, _: ListConflicts) -> Answer<List<Conflict>> {
+    async fn serve(&self, _: &Caller, _: ListConflicts) -> ApiResult<List<Conflict>> {
         conflicts(&self.node).await
     }
 }
 
-async fn conflicts(node: &Node) -> Answer<List<Conflict>> {
-    let Some(membership) = node.membership() else { return Ok(List::made(Vec::new())) };
+async fn conflicts(node: &Node) -> ApiResult<List<Conflict>> {
+    let Some(membership) = node.membership() else { return Ok(List::from_vec(Vec::new())) };
     let roster = membership.roster();
     let look = membership.replica.read(move |replica| {
         let contested = |conflict: replica::Conflict| {
             let sides = std::iter::once(conflict.winner).chain(conflict.losers);
             (conflict.field, sides.map(|side| side.change).collect())
         };
-        let mut look: Vec<Contested> = Vec::new();
+        let mut look: Vec<ConflictSnapshot> = Vec::new();
         replica.conflicts().for_each(|(_, list)| look.extend(list.into_iter().map(contested)));
         look
     });
-    let look = look.await.map_err(not_written)?;
+    let look = look.await.map_err(write_error)?;
     let sides: usize = look.iter().map(|(_, sides)| size_of_val(&**sides)).sum();
-    let conflict = move |(field, sides): Contested| {
+    let conflict = move |(field, sides): ConflictSnapshot| {
         let roster = roster.clone();
         let bytes = sides.iter().map(|change| 2 * change.size_bytes()).sum();
-        Due::new(bytes, move || Conflict {
+        Lazy::new(bytes, move || Conflict {
             path: sides[0].path.to_string(),
-            winner: edit(&sides[0], &field, &roster),
+            winner: edit_to_api(&sides[0], &field, &roster),
             losers: sides[1..]
                 .iter()
                 .map(|change| LosingEdit {
-                    edit: edit(change, &field, &roster),
+                    edit: edit_to_api(change, &field, &roster),
                     change: written_change(change, &roster),
                 })
                 .collect(),
@@ -501,7 +529,7 @@ async fn conflicts(node: &Node) -> Answer<List<Conflict>> {
 }
 
 /// Describes how a change sets a field. The value is `None` if the change unsets it.
-fn edit(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
+fn edit_to_api(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
     Edit {
         stamp: change.stamp().to_string(),
         value: change.set.get(field).map(|v| settings::for_readers(&change.path, field, v, roster)),
@@ -514,7 +542,7 @@ fn edit(change: &SignedChange, field: &Field, roster: &Roster) -> Edit {
 /// Converts a change to its API representation.
 pub(super) fn written_change(change: &SignedChange, roster: &Roster) -> WrittenChange {
     WrittenChange {
-        set: for_readers(&change.path, &change.set, roster),
+        set: fields_to_api(&change.path, &change.set, roster),
         unset: change.unset.iter().map(Field::to_string).collect(),
         removed: change.remove,
     }
@@ -522,7 +550,7 @@ pub(super) fn written_change(change: &SignedChange, roster: &Roster) -> WrittenC
 
 /// The fields of a document that come from one change. The change is shared, so a snapshot of many
 /// documents uses little memory.
-pub(super) struct Says {
+pub(super) struct DocumentFragment {
     change: SignedChange,
     /// Whether the change is an expired trial, which contributes the previous values instead.
     is_over: bool,
@@ -530,16 +558,16 @@ pub(super) struct Says {
     only: Option<Box<[Field]>>,
 }
 
-impl Says {
+impl DocumentFragment {
     /// Returns the contributed fields with their values.
     fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
-        let says =
+        let fragment =
             |field: &Field| self.only.as_ref().is_none_or(|only| only.binary_search(field).is_ok());
         let all = match self.change.trial.as_ref().filter(|_| self.is_over) {
             Some(trial) => &trial.before,
             None => &self.change.set,
         };
-        all.iter().filter(move |(field, _)| says(field))
+        all.iter().filter(move |(field, _)| fragment(field))
     }
 
     /// Returns the memory used by the field names, in bytes.
@@ -551,41 +579,44 @@ impl Says {
 
 /// Takes a snapshot of a document, with one fragment per contributing change. In a list, the
 /// fragments of each document are adjacent.
-pub(super) fn says(document: &replica::Document) -> Vec<Says> {
+pub(super) fn snapshot_document(document: &replica::Document) -> Vec<DocumentFragment> {
     let mut by_change: BTreeMap<Dot, (SignedChange, Vec<Field>)> = BTreeMap::new();
     for (field, _, change) in document.fields() {
-        let says = by_change.entry(change.dot).or_insert_with(|| (change.clone(), Vec::new()));
-        says.1.push(field.clone());
+        let fragment = by_change.entry(change.dot).or_insert_with(|| (change.clone(), Vec::new()));
+        fragment.1.push(field.clone());
     }
-    let says = |(change, fields): (SignedChange, Vec<Field>)| {
-        let is_over = document.is_over(&change);
+    let fragment = |(change, fields): (SignedChange, Vec<Field>)| {
+        let is_over = document.is_expired_trial(&change);
         let says_all = !is_over && fields.len() == change.set.len();
-        Says { only: (!says_all).then(|| fields.into()), is_over, change }
+        DocumentFragment { only: (!says_all).then(|| fields.into()), is_over, change }
     };
-    by_change.into_values().map(says).collect()
+    by_change.into_values().map(fragment).collect()
 }
 
 /// Estimates the JSON size of these fields, in bytes.
-pub(super) fn bytes_of(look: &[Says]) -> usize {
-    let bytes = |(says, field): (&Says, &Field)| {
-        field.as_str().len() + says.change.weight(field).max(INLINE_BYTES_MAX)
+pub(super) fn json_size_estimate(look: &[DocumentFragment]) -> usize {
+    let bytes = |(fragment, field): (&DocumentFragment, &Field)| {
+        field.as_str().len() + fragment.change.omittable_bytes(field).max(INLINE_BYTES_MAX)
     };
-    let all = look.iter().flat_map(|says| says.fields().map(move |(field, _)| (says, field)));
+    let all =
+        look.iter().flat_map(|fragment| fragment.fields().map(move |(field, _)| (fragment, field)));
     all.map(bytes).sum()
 }
 
 /// Estimates the size of the per-field metadata, in bytes.
-fn meta_bytes(look: &[Says]) -> usize {
-    look.iter().map(|says| says.fields().count() * META_BYTES).sum()
+fn meta_bytes(look: &[DocumentFragment]) -> usize {
+    look.iter().map(|fragment| fragment.fields().count() * META_BYTES).sum()
 }
 
 /// Converts a document's snapshot to API fields.
-pub(super) fn fields_of(look: &[Says], roster: &Roster) -> Fields {
-    look.iter().flat_map(|says| for_readers(&says.change.path, says.fields(), roster)).collect()
+pub(super) fn fields_of(look: &[DocumentFragment], roster: &Roster) -> Fields {
+    look.iter()
+        .flat_map(|fragment| fields_to_api(&fragment.change.path, fragment.fields(), roster))
+        .collect()
 }
 
 /// Converts stored fields to their API representation.
-pub(super) fn for_readers<'f>(
+pub(super) fn fields_to_api<'f>(
     path: &Path,
     fields: impl IntoIterator<Item = (&'f Field, &'f Value)>,
     roster: &Roster,
@@ -598,13 +629,15 @@ pub(super) fn for_readers<'f>(
         .collect()
 }
 
-fn meta_of(look: &[Says], roster: &Roster) -> BTreeMap<String, FieldMeta> {
+fn field_metadata(look: &[DocumentFragment], roster: &Roster) -> BTreeMap<String, FieldMeta> {
     let meta = |change: &SignedChange| FieldMeta {
         stamp: change.stamp().to_string(),
         writer: roster.name_of(&change.dot.writer.node),
         actor: change.actor.who.clone(),
     };
-    let all = look.iter().flat_map(|says| says.fields().map(|(field, _)| (field, &says.change)));
+    let all = look
+        .iter()
+        .flat_map(|fragment| fragment.fields().map(|(field, _)| (field, &fragment.change)));
     all.map(|(field, change)| (field.to_string(), meta(change))).collect()
 }
 

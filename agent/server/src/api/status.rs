@@ -2,37 +2,37 @@
 
 use peerage_api::node::{
     CheckJoin, ClockStatus, Create, CreateDataCenter, Created, Departure, GetStatus, IdentityReset,
-    Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Met, Missed, Notice, ResetIdentity,
-    SettingsSummary, Status, Traffic, Web,
+    Join, JoinCheck, JoinChecks, JoinStep, Joined, Leave, Meet, Notice, ReconnectOutcome,
+    ResetIdentity, SettingsSummary, Status, Traffic, UnreachedSeed, Web,
 };
 use peerage_api::{ApiError, ErrorCode, Named, node as api};
 use peerage_cluster::admission::check::Check;
 use peerage_cluster::invitation::JoinInformation;
 use peerage_crdt::Actor;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Touch, private_permissions};
+use peerage_model::access::{AuditStamp, Caller, private_permissions};
 use peerage_node::admission::join::JoinError;
 use peerage_node::admission::steps::Step;
-use peerage_node::node::{self, Meeting, Node, NodeError};
+use peerage_node::node::{self, Node, NodeError, SeedReconnectResult};
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
-use peerage_types::links::Place;
+use peerage_types::links::LinkAddress;
 use peerage_types::notice::{self, NoticeKind};
 use peerage_types::skew::{Estimate, Level};
 
-use super::agent::to_the_end;
-use super::failure::{member, not_turned, not_written};
+use super::agent::run_to_completion;
+use super::failure::{node_error, require_membership, write_error};
 use super::redaction::NoticeFilter;
-use super::{Agent, Answer, Serve, Sight, WebStanding, members, room};
+use super::{Agent, ApiResult, Serve, VisibilityFilter, WebStatus, members, quota};
 
 impl Serve<GetStatus> for Agent {
-    async fn serve(&self, caller: &Caller, _: GetStatus) -> Answer<Status> {
-        status(self, self.sight(caller).notice_filter()).await
+    async fn serve(&self, caller: &Caller, _: GetStatus) -> ApiResult<Status> {
+        status(self, self.visibility(caller).notice_filter()).await
     }
 }
 
 /// Collects the status of this node.
-pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> Answer<Status> {
+pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> ApiResult<Status> {
     let counts = members::counts(&agent.node);
     let node = &agent.node;
     let membership = node.membership();
@@ -44,21 +44,21 @@ pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> Answer<Status
             digest: replica.digest(),
             bytes: replica.bytes() as u64,
             conflicts: replica.conflicts().count() as u64,
-            room: room::room(replica, journal_bytes),
+            room: quota::usage(replica, journal_bytes),
         });
-        settings = summary.await.map_err(not_written)?;
+        settings = summary.await.map_err(write_error)?;
     }
     let notice = node.notice();
     let state = match (&membership, &notice) {
         (Some(_), _) => "member",
-        (None, _) if node.has_twin() => "refused",
+        (None, _) if node.has_duplicate_identity() => "refused",
         (None, Some(notice)) if notice.removed => "removed",
         (None, _) => "standalone",
     };
     let clock = membership.as_ref().map(|membership| *membership.time.borrow());
-    node.look_at_name();
-    let to_api = |(kind, notice): (_, &_)| standing(kind, notice, filter);
-    let notices: Vec<Notice> = node.notices().board().borrow().standing().map(to_api).collect();
+    node.update_name_notice();
+    let to_api = |(kind, notice): (_, &_)| notice_to_api(kind, notice, filter);
+    let notices: Vec<Notice> = node.notices().subscribe().borrow().active().map(to_api).collect();
     let totals = node.mesh().totals();
     Ok(Status {
         datacenter: membership.map(|membership| Named {
@@ -79,8 +79,11 @@ pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> Answer<Status
         },
         notice: notices.first().cloned(),
         notices,
-        web: Some(web(&agent.web).await),
-        joining: node.steps().taken().map(|steps| steps.into_iter().map(step).collect()),
+        web: Some(web_status_to_api(&agent.web).await),
+        joining: node
+            .steps()
+            .completed()
+            .map(|steps| steps.into_iter().map(join_step_to_api).collect()),
         clock: clock.and_then(|clock| {
             clock.estimate.map(|Estimate { ahead_ms, peers }| ClockStatus {
                 ahead_ms,
@@ -91,18 +94,18 @@ pub(super) async fn status(agent: &Agent, filter: NoticeFilter) -> Answer<Status
     })
 }
 
-fn step(step: Step) -> JoinStep {
+fn join_step_to_api(step: Step) -> JoinStep {
     let after_ms = u64::try_from(step.after.as_millis()).unwrap_or(u64::MAX);
     JoinStep { step: step.word.to_owned(), detail: step.detail, after_ms }
 }
 
-async fn web(standing: &WebStanding) -> Web {
+async fn web_status_to_api(standing: &WebStatus) -> Web {
     match standing {
-        WebStanding::Off => {
+        WebStatus::Off => {
             Web { message: Some("turned off (web = \"off\")".into()), ..Web::default() }
         }
-        WebStanding::Failed(why) => Web { message: Some(why.clone()), ..Web::default() },
-        WebStanding::Serving { address, certificate } => match certificate.current().await {
+        WebStatus::Failed(why) => Web { message: Some(why.clone()), ..Web::default() },
+        WebStatus::Serving { address, certificate } => match certificate.current().await {
             Ok(current) => Web {
                 port: Some(address.port()),
                 fingerprint: Some(current.fingerprint.clone()),
@@ -117,11 +120,11 @@ async fn web(standing: &WebStanding) -> Web {
     }
 }
 
-fn standing(kind: NoticeKind, notice: &notice::Notice, filter: NoticeFilter) -> Notice {
+fn notice_to_api(kind: NoticeKind, notice: &notice::Notice, filter: NoticeFilter) -> Notice {
     let (message, hint) =
-        filter.replacement(kind.word()).unwrap_or((&notice.message, &notice.hint));
+        filter.replacement(kind.as_str()).unwrap_or((&notice.message, &notice.hint));
     Notice {
-        kind: Some(kind.word().to_owned()),
+        kind: Some(kind.as_str().to_owned()),
         message: message.to_owned(),
         hint: Some(hint.to_owned()),
         since: Some(rfc3339(notice.since_ms)),
@@ -130,23 +133,23 @@ fn standing(kind: NoticeKind, notice: &notice::Notice, filter: NoticeFilter) -> 
 }
 
 impl Serve<Create> for Agent {
-    async fn serve(&self, caller: &Caller, Create { name }: Create) -> Answer<Created> {
+    async fn serve(&self, caller: &Caller, Create { name }: Create) -> ApiResult<Created> {
         self.serve(caller, CreateDataCenter { name, private: false }).await
     }
 }
 
 impl Serve<CreateDataCenter> for Agent {
-    async fn serve(&self, caller: &Caller, request: CreateDataCenter) -> Answer<Created> {
+    async fn serve(&self, caller: &Caller, request: CreateDataCenter) -> ApiResult<Created> {
         let (node, actor) = (self.node.clone(), caller.actor());
-        to_the_end(async move { create(&node, actor, request).await }).await
+        run_to_completion(async move { create(&node, actor, request).await }).await
     }
 }
 
-async fn create(node: &Node, actor: Actor, request: CreateDataCenter) -> Answer<Created> {
-    let touch = Touch { by: node.id(), actor: actor.clone(), at_ms: node.now().wall_ms };
+async fn create(node: &Node, actor: Actor, request: CreateDataCenter) -> ApiResult<Created> {
+    let touch = AuditStamp { by: node.id(), actor: actor.clone(), at_ms: node.now().wall_ms };
     let initial =
         if request.private { private_permissions(&touch, rand::random) } else { Vec::new() };
-    let membership = node.create_with(&request.name, actor, initial).await.map_err(not_turned)?;
+    let membership = node.create_with(&request.name, actor, initial).await.map_err(node_error)?;
     Ok(Created {
         datacenter: Named {
             name: membership.roster().datacenter_name.clone(),
@@ -157,20 +160,20 @@ async fn create(node: &Node, actor: Actor, request: CreateDataCenter) -> Answer<
 }
 
 impl Serve<Join> for Agent {
-    async fn serve(&self, _: &Caller, request: Join) -> Answer<Joined> {
+    async fn serve(&self, _: &Caller, request: Join) -> ApiResult<Joined> {
         let node = self.node.clone();
-        to_the_end(async move { join(&node, request).await }).await
+        run_to_completion(async move { join(&node, request).await }).await
     }
 }
 
-async fn join(node: &Node, request: Join) -> Answer<Joined> {
+async fn join(node: &Node, request: Join) -> ApiResult<Joined> {
     let Join { token, name, password, replace } = request;
     let joined = node.join(&token, password.as_deref(), name.as_deref(), replace).await;
     let (membership, seed, already) = match joined {
         Ok((membership, seed)) => (membership, seed, false),
         // Accept Join Information for the node's own cluster: it provides the current addresses of
         // other members.
-        Err(NodeError::AlreadyMember { id, .. }) if leads_to(&token, id) => {
+        Err(NodeError::AlreadyMember { id, .. }) if is_for_cluster(&token, id) => {
             if let Some(name) = name.filter(|name| *name != node.name()) {
                 let is = node.name();
                 let message =
@@ -178,12 +181,12 @@ async fn join(node: &Node, request: Join) -> Answer<Joined> {
                 let hint = format!("`peerage rename {is} {name}` gives it that name");
                 return Err(ApiError::new(ErrorCode::Refused, message).hint(hint));
             }
-            let met = node.meet(&token).await.map_err(not_turned)?.met;
-            let membership = member(node)?;
+            let met = node.reconnect(&token).await.map_err(node_error)?.met;
+            let membership = require_membership(node)?;
             let names: Vec<_> = met.iter().map(|id| membership.roster().name_of(id)).collect();
             (membership, names.join(", "), true)
         }
-        Err(error) => return Err(not_turned(error)),
+        Err(error) => return Err(node_error(error)),
     };
     let roster = membership.roster();
     Ok(Joined {
@@ -199,27 +202,27 @@ async fn join(node: &Node, request: Join) -> Answer<Joined> {
 }
 
 impl Serve<CheckJoin> for Agent {
-    async fn serve(&self, _: &Caller, request: CheckJoin) -> Answer<JoinChecks> {
+    async fn serve(&self, _: &Caller, request: CheckJoin) -> ApiResult<JoinChecks> {
         let CheckJoin { token, name, password, replace, addresses } = request;
         let port = self.node.addresses().first().map_or(0, Address::port);
         let at = |address: &String| {
             let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}"));
-            Ok(address.parse::<Place>().map_err(wrong)?.with_port(port))
+            Ok(address.parse::<LinkAddress>().map_err(wrong)?.with_port(port))
         };
-        let addresses = addresses.iter().map(at).collect::<Answer<_>>()?;
+        let addresses = addresses.iter().map(at).collect::<ApiResult<_>>()?;
         let asked = node::CheckJoin { token, password, name, replace, addresses };
         let checked = self.node.check_join(&asked).await;
         let (failing, seed) = match checked {
             Ok(seed) => (None, Some(seed)),
             Err(error) => {
-                let NodeError::Join(cause) = &error else { return Err(not_turned(error)) };
+                let NodeError::Join(cause) = &error else { return Err(node_error(error)) };
                 let (check, seed) = match cause {
                     JoinError::Refused { member, refusal } => {
                         (refusal.check(), Some(member.clone()))
                     }
                     _ => (Check::Seed, None),
                 };
-                (Some((check, not_turned(error))), seed)
+                (Some((check, node_error(error))), seed)
             }
         };
         let made = |check: Check| match &failing {
@@ -231,35 +234,36 @@ impl Serve<CheckJoin> for Agent {
         let checks = Check::ALL.map(|check| {
             let (passes, error) = made(check);
             let (message, hint) = error.map(|error| (error.message, error.hint)).unzip();
-            JoinCheck { check: check.word().to_owned(), passes, message, hint: hint.flatten() }
+            JoinCheck { check: check.as_str().to_owned(), passes, message, hint: hint.flatten() }
         });
         Ok(JoinChecks { passes: failing.is_none(), seed, checks: checks.into() })
     }
 }
 
 /// Returns whether Join Information belongs to this cluster.
-fn leads_to(token: &str, datacenter: DataCenterId) -> bool {
+fn is_for_cluster(token: &str, datacenter: DataCenterId) -> bool {
     let information = JoinInformation::parse(token);
     information.is_ok_and(|i| i.invitation.terms().datacenter == datacenter)
 }
 
 impl Serve<Meet> for Agent {
-    async fn serve(&self, _: &Caller, request: Meet) -> Answer<Met> {
+    async fn serve(&self, _: &Caller, request: Meet) -> ApiResult<ReconnectOutcome> {
         let node = self.node.clone();
-        to_the_end(async move { meet(&node, request).await }).await
+        run_to_completion(async move { reconnect(&node, request).await }).await
     }
 }
 
-async fn meet(node: &Node, request: Meet) -> Answer<Met> {
-    let Meeting { met, missed } = node.meet(&request.token).await.map_err(not_turned)?;
-    let membership = member(node)?;
+async fn reconnect(node: &Node, request: Meet) -> ApiResult<ReconnectOutcome> {
+    let SeedReconnectResult { met, missed } =
+        node.reconnect(&request.token).await.map_err(node_error)?;
+    let membership = require_membership(node)?;
     let roster = membership.roster();
     let named = |id: &NodeId| Named { name: roster.name_of(id), id: id.to_string() };
     let missed = missed.iter().map(|(id, message)| {
         let Named { name, id } = named(id);
-        Missed { name, id, message: message.clone() }
+        UnreachedSeed { name, id, message: message.clone() }
     });
-    Ok(Met {
+    Ok(ReconnectOutcome {
         datacenter: Named {
             name: roster.datacenter_name.clone(),
             id: membership.datacenter.to_string(),
@@ -270,18 +274,18 @@ async fn meet(node: &Node, request: Meet) -> Answer<Met> {
 }
 
 impl Serve<ResetIdentity> for Agent {
-    async fn serve(&self, _: &Caller, request: ResetIdentity) -> Answer<IdentityReset> {
+    async fn serve(&self, _: &Caller, request: ResetIdentity) -> ApiResult<IdentityReset> {
         let node = self.node.clone();
-        to_the_end(async move { reset_identity(&node, request).await }).await
+        run_to_completion(async move { reset_identity(&node, request).await }).await
     }
 }
 
-async fn reset_identity(node: &Node, request: ResetIdentity) -> Answer<IdentityReset> {
+async fn reset_identity(node: &Node, request: ResetIdentity) -> ApiResult<IdentityReset> {
     if !request.identity {
         let message = "the request does not specify what to reset";
         return Err(ApiError::new(ErrorCode::BadRequest, message).hint("{\"identity\": true}"));
     }
-    let renewed = node.reset_identity().await.map_err(not_turned)?;
+    let renewed = node.reset_identity().await.map_err(node_error)?;
     Ok(IdentityReset {
         node: Named { name: node.name(), id: renewed.is.to_string() },
         was: renewed.was.map(|was| was.to_string()),
@@ -291,18 +295,18 @@ async fn reset_identity(node: &Node, request: ResetIdentity) -> Answer<IdentityR
 }
 
 impl Serve<Leave> for Agent {
-    async fn serve(&self, caller: &Caller, request: Leave) -> Answer<Departure> {
-        let (node, sight) = (self.node.clone(), self.sight(caller));
-        to_the_end(async move { leave(&node, &sight, request).await }).await
+    async fn serve(&self, caller: &Caller, request: Leave) -> ApiResult<Departure> {
+        let (node, sight) = (self.node.clone(), self.visibility(caller));
+        run_to_completion(async move { leave(&node, &sight, request).await }).await
     }
 }
 
-async fn leave(node: &Node, sight: &Sight, request: Leave) -> Answer<Departure> {
+async fn leave(node: &Node, sight: &VisibilityFilter, request: Leave) -> ApiResult<Departure> {
     let farewell = node.leave(sight.caller.actor(), request.force).await.map_err(|mut error| {
         if let NodeError::Loss(loss) = &mut error {
             loss.unseen.retain(|path| sight.can_read(path.as_str()));
         }
-        not_turned(error)
+        node_error(error)
     })?;
     Ok(Departure {
         datacenter: Named { name: farewell.datacenter_name, id: farewell.datacenter.to_string() },

@@ -20,29 +20,29 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::json::refused;
-use super::patient::Patient;
+use super::fair_limiter::{FairLimiter, LimitReachedError, LimiterCapacity, LimiterKey};
+use super::json::error_response;
 use super::peer::{Peer, agent_uid};
-use super::places::{Holder, Places, Size, Taken};
 use super::request::REFUSED_BYTES_MAX;
 use super::socket::Socket;
+use super::write_timeout::WriteTimeout;
 
 /// Limit on open connections, 512 in total.
-const CONNECTIONS: Size = Size { own: 64, rest: 384 };
+const CONNECTIONS: LimiterCapacity = LimiterCapacity { reserved: 64, shared: 384 };
 
-/// Limit on connections that are being sent a "busy" error, each for at most `REFUSING_MAX`.
+/// Limit on connections that are being sent a "busy" error, each for at most `REFUSAL_TIMEOUT`.
 /// Further connections are closed without a response.
-const REFUSALS: Size = Size { own: 4, rest: 32 };
-pub(super) const REFUSING_MAX: Duration = Duration::from_secs(2);
+const REFUSALS: LimiterCapacity = LimiterCapacity { reserved: 4, shared: 32 };
+pub(super) const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum interval between log lines about refused connections.
-const REFUSED_TOLD_EVERY: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Timeout for receiving request headers, and for idle connections between requests.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Write timeout: how long a client may read nothing of a pending response.
-pub(super) const STALL_MAX: Duration = Duration::from_secs(30);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Buffer size per connection, in bytes.
 pub(super) const BUFFER_BYTES: usize = 32 * 1024;
@@ -56,9 +56,9 @@ pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Serves the router on the socket until `shutdown`. Then removes the socket file and gives
 /// in-flight requests up to five seconds to finish.
 pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) {
-    let places = Places::new(CONNECTIONS, agent_uid());
-    let refusals = Places::new(REFUSALS, agent_uid());
-    let mut refused = Refused::default();
+    let limiter = FairLimiter::new(CONNECTIONS, agent_uid());
+    let refusals = FairLimiter::new(REFUSALS, agent_uid());
+    let mut refused = RefusalLog::default();
     let mut connections = JoinSet::new();
     loop {
         let stream = tokio::select! {
@@ -67,7 +67,7 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
             accepted = socket.accept() => accepted,
         };
         let caller =
-            stream.and_then(|stream| Ok((Holder::User(stream.peer_cred()?.uid()), stream)));
+            stream.and_then(|stream| Ok((LimiterKey::User(stream.peer_cred()?.uid()), stream)));
         let (holder, stream) = match caller {
             Ok(caller) => caller,
             Err(error) => {
@@ -77,49 +77,54 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
                 continue;
             }
         };
-        match places.take(holder, 1) {
-            Ok(place) => {
+        match limiter.try_acquire(holder, 1) {
+            Ok(permit) => {
                 let (router, shutdown) = (router.clone(), shutdown.clone());
                 connections.spawn(async move {
                     match Peer::of(&stream) {
-                        Ok(peer) => serve_one(stream, peer, router, shutdown).await,
+                        Ok(peer) => serve_connection(stream, peer, router, shutdown).await,
                         Err(error) => debug!(%error, "failed to identify the caller"),
                     }
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(taken) => {
-                refused.note(holder);
-                if let Ok(place) = refusals.take(holder, 1) {
+                refused.record(holder);
+                if let Ok(permit) = refusals.try_acquire(holder, 1) {
                     connections.spawn(async move {
-                        refuse_one(stream, no_place(taken)).await;
-                        drop(place);
+                        refuse_connection(stream, connection_limit_error(taken)).await;
+                        drop(permit);
                     });
                 }
             }
         }
     }
     drop(socket);
-    all_ended(connections).await;
+    join_connections(connections).await;
 }
 
 /// Waits up to five seconds for in-flight requests to finish.
-pub(super) async fn all_ended(mut connections: JoinSet<()>) {
+pub(super) async fn join_connections(mut connections: JoinSet<()>) {
     let all_ended = async { while connections.join_next().await.is_some() {} };
     if timeout(GRACE, all_ended).await.is_err() {
         debug!("aborting in-flight requests");
     }
 }
 
-async fn serve_one(stream: UnixStream, peer: Peer, router: Router, shutdown: CancellationToken) {
+async fn serve_connection(
+    stream: UnixStream,
+    peer: Peer,
+    router: Router,
+    shutdown: CancellationToken,
+) {
     let router = TowerToHyperService::new(router);
     let with_caller = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         router.call(request)
     });
-    let stream = TokioIo::new(Patient::new(stream, STALL_MAX));
+    let stream = TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT));
     let connection = http1().serve_connection(stream, with_caller);
-    if let Err(error) = until(shutdown.cancelled(), connection).await {
+    if let Err(error) = serve_until_shutdown(shutdown.cancelled(), connection).await {
         debug!(%error, "a connection broke");
     }
 }
@@ -133,7 +138,7 @@ pub(super) fn http1() -> http1::Builder {
 
 /// Serves a connection until it closes. After `shutdown`, accepts no new requests and gives
 /// in-flight ones up to 30 seconds.
-pub(super) async fn until<C: GracefulConnection>(
+pub(super) async fn serve_until_shutdown<C: GracefulConnection>(
     shutdown: impl Future<Output = ()>,
     connection: C,
 ) -> Result<(), C::Error> {
@@ -143,32 +148,31 @@ pub(super) async fn until<C: GracefulConnection>(
         () = shutdown => {}
     }
     connection.as_mut().graceful_shutdown();
-    timeout(STALL_MAX, connection).await.unwrap_or(Ok(()))
+    timeout(WRITE_TIMEOUT, connection).await.unwrap_or(Ok(()))
 }
 
-fn no_place(taken: Taken) -> ApiError {
+fn connection_limit_error(taken: LimitReachedError) -> ApiError {
     let message = match taken.held {
         0 => "the agent has reached its connection limit".to_owned(),
         held => format!("you have {held} connections to the agent, and may have no more now"),
     };
-    let hint =
-        "close some of them, or try again: the limit is shared among the users of the host";
+    let hint = "close some of them, or try again: the limit is shared among the users of the host";
     ApiError::new(ErrorCode::Busy, message).hint(hint)
 }
 
 /// Responds to the first request with an error, then closes the connection.
-async fn refuse_one(stream: UnixStream, why: ApiError) {
+async fn refuse_connection(stream: UnixStream, why: ApiError) {
     let refuse = service_fn(move |request: hyper::Request<Incoming>| {
-        let response = refused(&why);
+        let response = error_response(&why);
         async move {
             drain(request.into_body()).await;
             Ok::<Response, Infallible>(response)
         }
     });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(REFUSING_MAX).keep_alive(false);
+    builder.timer(TokioTimer::new()).header_read_timeout(REFUSAL_TIMEOUT).keep_alive(false);
     let answering = builder.serve_connection(TokioIo::new(stream), refuse);
-    if timeout(REFUSING_MAX, answering).await.is_err() {
+    if timeout(REFUSAL_TIMEOUT, answering).await.is_err() {
         debug!("a refused client did not read the response in time");
     }
 }
@@ -186,21 +190,21 @@ pub(super) async fn drain(mut body: Incoming) {
 
 /// Rate-limits the log line about refused connections.
 #[derive(Debug, Default)]
-pub(super) struct Refused {
+pub(super) struct RefusalLog {
     count: u64,
-    told: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
-impl Refused {
-    pub(super) fn note(&mut self, holder: Holder) {
+impl RefusalLog {
+    pub(super) fn record(&mut self, holder: LimiterKey) {
         self.count += 1;
-        if self.told.is_none_or(|told| told.elapsed() >= REFUSED_TOLD_EVERY) {
+        if self.logged_at.is_none_or(|logged| logged.elapsed() >= REFUSAL_LOG_INTERVAL) {
             warn!(
                 "{} connections were refused since this was said last, since their callers had as many \
                  as they may; the latest came from {holder}",
                 self.count
             );
-            *self = Self { count: 0, told: Some(Instant::now()) };
+            *self = Self { count: 0, logged_at: Some(Instant::now()) };
         }
     }
 }

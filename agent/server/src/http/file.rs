@@ -10,35 +10,35 @@ use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 
-use crate::api::FileSent;
+use crate::api::FileDownload;
 
 /// The content type of a download.
-pub(super) const FILE: &str = "application/octet-stream";
+pub(super) const OCTET_STREAM: &str = "application/octet-stream";
 
 /// Chunk size in bytes, which is all that is in memory per download.
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Returns a response that streams the file as an attachment.
-pub fn file(FileSent { name, file, bytes, turn }: FileSent) -> Response {
+pub fn file(FileDownload { name, file, bytes, turn }: FileDownload) -> Response {
     let headers = [
-        (CONTENT_TYPE, FILE.to_owned()),
+        (CONTENT_TYPE, OCTET_STREAM.to_owned()),
         (CONTENT_LENGTH, bytes.to_string()),
         (CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
     ];
-    let pieces = stream::try_unfold((file, turn), next);
-    (headers, Body::from_stream(pieces)).into_response()
+    let chunks = stream::try_unfold((file, turn), read_chunk);
+    (headers, Body::from_stream(chunks)).into_response()
 }
 
-type Reading = (File, OwnedSemaphorePermit);
+type ReadState = (File, OwnedSemaphorePermit);
 
 /// Reads the next chunk on a blocking thread.
-async fn next((mut file, turn): Reading) -> io::Result<Option<(Bytes, Reading)>> {
+async fn read_chunk((mut file, turn): ReadState) -> io::Result<Option<(Bytes, ReadState)>> {
     let reading = spawn_blocking(move || {
-        let mut piece = vec![0; PIECE_BYTES];
-        let length = file.read(&mut piece)?;
-        piece.truncate(length);
-        Ok::<_, io::Error>((piece, file))
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let length = file.read(&mut chunk)?;
+        chunk.truncate(length);
+        Ok::<_, io::Error>((chunk, file))
     });
-    let (piece, file) = reading.await.map_err(io::Error::other)??;
-    Ok((!piece.is_empty()).then(|| (piece.into(), (file, turn))))
+    let (chunk, file) = reading.await.map_err(io::Error::other)??;
+    Ok((!chunk.is_empty()).then(|| (chunk.into(), (file, turn))))
 }

@@ -12,14 +12,16 @@ use axum::http::header::{
 use axum::middleware::Next;
 use axum::response::Response;
 use peerage_model::access::COOKIE_NAME;
-use peerage_services::access::{Asking, NotSignedIn, SignIn, SignedIn, Stranger, Visitor};
+use peerage_services::access::{
+    ClientInfo, IssuedTicket, RequestContext, SignIn, SignInError, UnauthenticatedReason,
+};
 
-use super::peer::{Door, Peer};
+use super::peer::{Peer, PeerIdentity};
 
 /// Header that marks an automatic page refresh, as opposed to user activity.
 const REFRESH: &str = "x-refresh";
 
-/// Adds [`Asking`] and the [`Holder`](super::places::Holder) to each request's extensions, and a
+/// Adds [`RequestContext`] and the [`Holder`](super::fair_limiter::Holder) to each request's extensions, and a
 /// renewed ticket to its response.
 pub(super) async fn identify(
     State(sign_in): State<SignIn>,
@@ -30,10 +32,10 @@ pub(super) async fn identify(
         // A request without a peer is rejected later, when it is parsed.
         return next.run(request).await;
     };
-    let (asking, holder, renewed) = match peer.door {
-        Door::Known(caller) => (Asking::known(caller), peer.holder, None),
-        Door::Web(address) => {
-            let (asking, renewed) = recognised(&sign_in, address, request.headers());
+    let (asking, holder, renewed) = match peer.identity {
+        PeerIdentity::Known(caller) => (RequestContext::authenticated(caller), peer.holder, None),
+        PeerIdentity::Web(address) => {
+            let (asking, renewed) = authenticate(&sign_in, address, request.headers());
             (asking, peer.holder, renewed)
         }
     };
@@ -43,26 +45,33 @@ pub(super) async fn identify(
     // Do not add the ticket to a cacheable response: a shared cache could serve it to other users.
     let has = |name| response.headers().contains_key(name);
     if let Some(renewed) = renewed.filter(|_| !has(SET_COOKIE) && !has(CACHE_CONTROL)) {
-        response.headers_mut().append(SET_COOKIE, cookie(&renewed));
+        response.headers_mut().append(SET_COOKIE, session_cookie(&renewed));
     }
     response
 }
 
-fn recognised(
+fn authenticate(
     sign_in: &SignIn,
     address: IpAddr,
     headers: &HeaderMap,
-) -> (Asking, Option<SignedIn>) {
+) -> (RequestContext, Option<IssuedTicket>) {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    let from = Visitor { address, browser: text(USER_AGENT).map(str::to_owned) };
-    let refused = |why: NotSignedIn| Err(Stranger::Refused(why));
+    let from = ClientInfo { address, browser: text(USER_AGENT).map(str::to_owned) };
+    let refused = |why: SignInError| Err(UnauthenticatedReason::Refused(why));
     // A bearer token takes precedence over a cookie.
-    if let Some(token) = text(AUTHORIZATION).and_then(bearer) {
+    if let Some(token) = text(AUTHORIZATION).and_then(bearer_token) {
         let who = sign_in.by_token(token).map(Arc::new).or_else(refused);
-        return (Asking { who, from: Some(from), ticket: None }, None);
+        return (RequestContext { who, from: Some(from), ticket: None }, None);
     }
     let Some(ticket) = ticket(headers) else {
-        return (Asking { who: Err(Stranger::Silent), from: Some(from), ticket: None }, None);
+        return (
+            RequestContext {
+                who: Err(UnauthenticatedReason::Silent),
+                from: Some(from),
+                ticket: None,
+            },
+            None,
+        );
     };
     // Event streams and automatic refreshes do not count as user activity.
     let follows = text(ACCEPT).is_some_and(|accept| accept.contains("text/event-stream"));
@@ -70,16 +79,19 @@ fn recognised(
     match sign_in.by_ticket(ticket, &from, is_active) {
         Ok(recognised) => {
             let who = Ok(Arc::new(recognised.caller));
-            (Asking { who, from: Some(from), ticket: Some(ticket.into()) }, recognised.renewed)
+            (
+                RequestContext { who, from: Some(from), ticket: Some(ticket.into()) },
+                recognised.renewed,
+            )
         }
         Err(error) => {
-            let who = refused(NotSignedIn::Ticket(error));
-            (Asking { who, from: Some(from), ticket: None }, None)
+            let who = refused(SignInError::Ticket(error));
+            (RequestContext { who, from: Some(from), ticket: None }, None)
         }
     }
 }
 
-fn bearer(authorization: &str) -> Option<&str> {
+fn bearer_token(authorization: &str) -> Option<&str> {
     let (scheme, token) = authorization.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
@@ -97,14 +109,14 @@ pub fn cookie_value<'h>(headers: &'h HeaderMap, wanted: &str) -> Option<&'h str>
 }
 
 /// Returns the `Set-Cookie` value that stores a session ticket.
-pub fn cookie(signed_in: &SignedIn) -> HeaderValue {
+pub fn session_cookie(signed_in: &IssuedTicket) -> HeaderValue {
     let attributes = "Path=/; Secure; HttpOnly; SameSite=Lax";
     let text = format!("{COOKIE_NAME}={}; {attributes}", signed_in.ticket);
     HeaderValue::try_from(text).expect("a ticket is base64")
 }
 
 /// Returns the `Set-Cookie` value that deletes the session ticket.
-pub fn no_cookie() -> HeaderValue {
+pub fn expired_session_cookie() -> HeaderValue {
     let text = format!("{COOKIE_NAME}=; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age=0");
     HeaderValue::try_from(text).expect("it is ASCII")
 }
@@ -114,11 +126,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ticket_is_found_among_other_cookies() {
+    fn ticket_is_found_among_other_cookies() {
         let mut headers = HeaderMap::new();
         headers.append(COOKIE, HeaderValue::from_static("a=1; __Host-peerage=abc; b=2"));
         assert_eq!(ticket(&headers), Some("abc"));
-        assert_eq!(bearer("bearer peerage_x"), Some("peerage_x"));
-        assert_eq!(bearer("Basic x"), None);
+        assert_eq!(bearer_token("bearer peerage_x"), Some("peerage_x"));
+        assert_eq!(bearer_token("Basic x"), None);
     }
 }

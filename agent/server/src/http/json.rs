@@ -19,14 +19,14 @@ pub(super) fn write_json(bytes: &mut Vec<u8>, value: &impl Serialize) {
 }
 
 /// Returns a response with a JSON body.
-pub(super) fn in_json(status: StatusCode, body: Body) -> Response {
+pub(super) fn json_response(status: StatusCode, body: Body) -> Response {
     (status, [(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 /// Converts an API error to an HTTP response.
-pub fn refused(error: &ApiError) -> Response {
+pub fn error_response(error: &ApiError) -> Response {
     let mut bytes = json(error);
     bytes.push(b'\n');
     let status = StatusCode::from_u16(error.code.http_status());
-    in_json(status.expect("the api names only real statuses"), Body::from(bytes))
+    json_response(status.expect("the api names only real statuses"), Body::from(bytes))
 }

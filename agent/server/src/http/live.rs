@@ -9,63 +9,69 @@ use axum::extract::{Extension, State};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
-use peerage_services::access::Asking;
+use peerage_services::access::RequestContext;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::json::refused;
-use super::places::{Holder, Place};
-use super::request::signed_in;
-use super::stream::Streams;
-use crate::api::{Agent, News};
+use super::fair_limiter::{LimiterKey, LimiterPermit};
+use super::json::error_response;
+use super::request::require_caller;
+use super::stream::StreamLimiter;
+use crate::api::{Agent, ChangeWatcher};
 
 /// URL path of the stream.
 pub(super) const PATH: &str = "/live";
 
 /// Interval between heartbeats.
-const BEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Minimum interval between notifications, which coalesces bursts of changes.
-const TOGETHER: Duration = Duration::from_millis(200);
+const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The stream state of one open page.
-struct Page {
+struct LiveStream {
     agent: Agent,
-    asking: Asking,
-    news: News,
+    asking: RequestContext,
+    changes: ChangeWatcher,
     /// Time of the last heartbeat.
-    told: Option<Instant>,
-    _place: Place,
+    last_sent: Option<Instant>,
+    _permit: LimiterPermit,
 }
 
 pub(super) async fn live(
-    State((agent, streams)): State<(Agent, Streams)>,
-    Extension(asking): Extension<Asking>,
-    Extension(holder): Extension<Holder>,
+    State((agent, streams)): State<(Agent, StreamLimiter)>,
+    Extension(asking): Extension<RequestContext>,
+    Extension(holder): Extension<LimiterKey>,
 ) -> Response {
-    let place = match signed_in(&asking).and_then(|_| streams.place(holder)) {
-        Ok(place) => place,
-        Err(error) => return refused(&error),
+    let permit = match require_caller(&asking).and_then(|_| streams.acquire_permit(holder)) {
+        Ok(permit) => permit,
+        Err(error) => return error_response(&error),
     };
-    let page = Page { news: agent.news(), agent, asking, told: None, _place: place };
-    let beats = stream::unfold(page, |mut page| async move {
-        let edition = page.next().await?;
-        let event = Event::default().event("beat").data(edition);
+    let page = LiveStream {
+        changes: agent.watch_changes(),
+        agent,
+        asking,
+        last_sent: None,
+        _permit: permit,
+    };
+    let heartbeats = stream::unfold(page, |mut page| async move {
+        let revision = page.next_revision().await?;
+        let event = Event::default().event("beat").data(revision);
         Some((Ok::<_, Infallible>(event), page))
     });
-    Sse::new(beats.take_until(streams.ended())).into_response()
+    Sse::new(heartbeats.take_until(streams.shutdown_signal())).into_response()
 }
 
-impl Page {
+impl LiveStream {
     /// Waits for the next heartbeat and returns the revision, or `None` once the caller is no
     /// longer signed in.
-    async fn next(&mut self) -> Option<String> {
-        if let Some(told) = self.told
-            && timeout_at(told + BEAT, self.news.next()).await.is_ok()
+    async fn next_revision(&mut self) -> Option<String> {
+        if let Some(sent_at) = self.last_sent
+            && timeout_at(sent_at + HEARTBEAT_INTERVAL, self.changes.next()).await.is_ok()
         {
-            sleep_until(told + TOGETHER).await;
+            sleep_until(sent_at + COALESCE_INTERVAL).await;
         }
-        self.told = Some(Instant::now());
-        let holds = self.asking.still_holds(self.agent.sign_in());
-        holds.then(|| self.agent.edition())
+        self.last_sent = Some(Instant::now());
+        let holds = self.asking.is_still_valid(self.agent.sign_in());
+        holds.then(|| self.agent.revision())
     }
 }

@@ -7,36 +7,36 @@
 //! and responses is bounded, and clients that stop sending or reading time out.
 
 mod connections;
+mod fair_limiter;
 mod file;
 mod forward;
-mod guard;
 mod identify;
+mod in_flight;
 mod json;
 mod live;
+mod memory_budget;
 mod openapi;
-mod patient;
 mod peer;
-mod places;
 mod request;
-mod room;
+mod response;
 mod router;
+mod security_headers;
 mod socket;
 mod stream;
-mod tell;
-mod under_way;
 mod web;
+mod write_timeout;
 
 pub use connections::serve;
 #[doc(hidden)]
 pub use file::file;
 pub use forward::serve_calls;
-pub use guard::guarded;
 #[doc(hidden)]
-pub use identify::{cookie, cookie_value, no_cookie};
+pub use identify::{cookie_value, expired_session_cookie, session_cookie};
 #[doc(hidden)]
-pub use json::refused;
+pub use json::error_response;
 #[doc(hidden)]
-pub use request::signed_in;
+pub use request::require_caller;
 pub use router::router;
+pub use security_headers::with_security_layers;
 pub use socket::{BindError, Socket};
 pub use web::{Web, bind_web, serve_web};

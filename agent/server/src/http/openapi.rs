@@ -7,19 +7,19 @@ use axum::extract::Extension;
 use axum::http::StatusCode;
 use axum::response::Response;
 use peerage_api::openapi;
-use peerage_services::access::Asking;
+use peerage_services::access::RequestContext;
 
-use super::json::{in_json, json, refused};
-use super::request::signed_in;
+use super::json::{error_response, json, json_response};
+use super::request::require_caller;
 
 /// The serialized document, built on first use.
 static DOCUMENT: LazyLock<Bytes> =
     LazyLock::new(|| json(&openapi::document(env!("CARGO_PKG_VERSION"))).into());
 
 /// Returns the OpenAPI document to any authenticated caller.
-pub(super) async fn document(Extension(asking): Extension<Asking>) -> Response {
-    match signed_in(&asking) {
-        Ok(_) => in_json(StatusCode::OK, Body::from(DOCUMENT.clone())),
-        Err(error) => refused(&error),
+pub(super) async fn document(Extension(asking): Extension<RequestContext>) -> Response {
+    match require_caller(&asking) {
+        Ok(_) => json_response(StatusCode::OK, Body::from(DOCUMENT.clone())),
+        Err(error) => error_response(&error),
     }
 }

@@ -14,20 +14,20 @@ use peerage_model::access::{Caller, Process};
 use peerage_services::access::HostUser;
 use tokio::net::UnixStream;
 
-use super::places::Holder;
+use super::fair_limiter::LimiterKey;
 
 /// The client of a connection or request.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     /// The key under which its resource use is limited.
-    pub(super) holder: Holder,
+    pub(super) holder: LimiterKey,
     /// What the listener knows about the caller.
-    pub(super) door: Door,
+    pub(super) identity: PeerIdentity,
 }
 
 /// What a listener knows about a caller.
 #[derive(Debug, Clone)]
-pub(super) enum Door {
+pub(super) enum PeerIdentity {
     /// The transport has authenticated the caller.
     Known(Arc<Caller>),
     /// Only the address is known, so each request must authenticate.
@@ -36,15 +36,15 @@ pub(super) enum Door {
 
 impl Peer {
     /// Creates a peer that the transport has authenticated.
-    pub(super) fn known(holder: Holder, caller: Caller) -> Self {
-        Self { holder, door: Door::Known(Arc::new(caller)) }
+    pub(super) fn known(holder: LimiterKey, caller: Caller) -> Self {
+        Self { holder, identity: PeerIdentity::Known(Arc::new(caller)) }
     }
 
     /// Creates the peer of an HTTPS request from `address`, or from the client behind it if it is a
     /// trusted proxy.
     pub(super) fn of_request(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> Self {
-        let address = behind_proxies(address, proxies, headers);
-        Self { holder: address.into(), door: Door::Web(address) }
+        let address = client_address(address, proxies, headers);
+        Self { holder: address.into(), identity: PeerIdentity::Web(address) }
     }
 
     /// Identifies the process at the other end of a Unix socket.
@@ -61,23 +61,23 @@ impl Peer {
             None => Vec::new(),
         };
         let process = Process { uid, gid: credentials.gid(), user, groups, session: None };
-        Ok(Self::known(Holder::User(uid), Caller::Process(process)))
+        Ok(Self::known(LimiterKey::User(uid), Caller::Process(process)))
     }
 }
 
 /// Returns the client's address. `X-Forwarded-For` is trusted only from configured proxies: the
 /// client is the last address in it that is not such a proxy.
-fn behind_proxies(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> IpAddr {
+fn client_address(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> IpAddr {
     let mut client = address.to_canonical();
     let lines = headers.get_all("x-forwarded-for").into_iter().filter_map(|v| v.to_str().ok());
-    let told: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
-    for told in told.into_iter().rev() {
+    let forwarded: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
+    for forwarded in forwarded.into_iter().rev() {
         if !proxies.contains(&client) {
             break;
         }
         // Some proxies include the port.
-        let bare = told.trim_matches(['[', ']']).parse::<IpAddr>().ok();
-        let Some(next) = bare.or_else(|| Some(told.parse::<SocketAddr>().ok()?.ip())) else {
+        let bare = forwarded.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let Some(next) = bare.or_else(|| Some(forwarded.parse::<SocketAddr>().ok()?.ip())) else {
             break;
         };
         client = next.to_canonical();
@@ -111,18 +111,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_kernel_names_the_caller() {
+    async fn peer_credentials_identify_the_caller() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         let peer = Peer::of(&ours).unwrap();
-        let Door::Known(caller) = &peer.door else { panic!("{peer:?}") };
+        let PeerIdentity::Known(caller) = &peer.identity else { panic!("{peer:?}") };
         let Caller::Process(process) = &**caller else { panic!("{peer:?}") };
         assert_eq!(process.uid, rustix::process::geteuid().as_raw());
         assert_eq!(process.gid, rustix::process::getegid().as_raw());
-        assert_eq!(peer.holder, Holder::User(process.uid));
+        assert_eq!(peer.holder, LimiterKey::User(process.uid));
     }
 
     #[test]
-    fn only_a_listed_proxy_tells_who_the_client_is() {
+    fn forwarded_for_is_trusted_only_from_listed_proxies() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let headers = |lines: &[&'static str]| {
             let lines = lines.iter().map(|line| HeaderValue::from_static(line));
@@ -141,7 +141,7 @@ mod tests {
             ("10.0.0.2", &[], "10.0.0.2"),
         ] {
             assert_eq!(
-                behind_proxies(ip(from), &proxies, &headers(lines)),
+                client_address(ip(from), &proxies, &headers(lines)),
                 ip(client),
                 "{lines:?}"
             );
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_of_another_user_lends_no_groups() {
+    fn groups_are_ignored_if_process_uid_differs() {
         let status = "Name:\tcurl\nUid:\t1000\t1000\t1000\t1000\nGroups:\t27 990 \n";
         assert_eq!(process_groups(status, 1000), [27, 990]);
         assert!(process_groups(status, 1001).is_empty());

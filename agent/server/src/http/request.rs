@@ -10,67 +10,67 @@ use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
 use http_body_util::BodyExt;
-use peerage_api::values::SentError;
+use peerage_api::values::JsonInputError;
 use peerage_api::{
     ApiError, BODY_BYTES_MAX, ErrorCode, IF_MATCH, LAST_EVENT_ID, Method, Operation, Outline, ROOT,
     text, values,
 };
 use peerage_model::access::{Caller, Resource};
-use peerage_services::access::{Asking, SignIn, Stranger};
+use peerage_services::access::{RequestContext, SignIn, UnauthenticatedReason};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use super::json::refused;
-use super::places::{Holder, Place};
-use super::room::Room;
-use crate::api::{self, Sight};
+use super::fair_limiter::{LimiterKey, LimiterPermit};
+use super::json::error_response;
+use super::memory_budget::MemoryBudget;
+use crate::api::{self, VisibilityFilter};
 
 /// How many bytes of an oversized body are read and discarded, so that the client gets to read the
 /// error.
 pub(super) const REFUSED_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 
 /// Timeout for receiving a request body.
-const BODY_MAX: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum size of a form from an unauthenticated client, in bytes. Signed-in users may send whole
 /// documents.
 const FORM_BYTES_MAX: usize = 16 * 1024;
 
 /// A request that has been read but not yet decoded.
-pub(super) struct Received {
-    pub(super) by: By,
+pub(super) struct RawRequest {
+    pub(super) by: RequestCaller,
     pub(super) fields: Value,
     /// The memory permit for the request body.
-    pub(super) body: Option<Place>,
+    pub(super) body: Option<LimiterPermit>,
 }
 
 /// The caller of a request, with the means to authorize it.
 #[derive(Clone)]
-pub(super) struct By {
+pub(super) struct RequestCaller {
     /// The key under which the request's resource use is limited.
-    pub(super) holder: Holder,
+    pub(super) holder: LimiterKey,
     pub(super) caller: Arc<Caller>,
-    pub(super) asking: Asking,
+    pub(super) asking: RequestContext,
     pub(super) sign_in: SignIn,
 }
 
-impl By {
+impl RequestCaller {
     /// Returns the visibility filter for the caller's current privileges.
-    pub(super) fn sight(&self) -> Sight {
-        Sight::new(self.sign_in.rights().policy(), self.caller.clone())
+    pub(super) fn visibility(&self) -> VisibilityFilter {
+        VisibilityFilter::new(self.sign_in.rights().policy(), self.caller.clone())
     }
 
     /// Returns whether the caller is still signed in.
-    pub(super) fn still_holds(&self) -> bool {
-        self.asking.still_holds(&self.sign_in)
+    pub(super) fn is_still_signed_in(&self) -> bool {
+        self.asking.is_still_valid(&self.sign_in)
     }
 }
 
 /// Decodes a request's fields and authorizes the operation.
-pub(super) fn decode<O: Operation>(fields: Value, by: &By) -> Result<O, ApiError> {
+pub(super) fn decode<O: Operation>(fields: Value, by: &RequestCaller) -> Result<O, ApiError> {
     let operation: O =
         serde_json::from_value(fields).map_err(|error| malformed(&error, Outline::of::<O>()))?;
-    api::admit_operation(&by.sign_in.rights().policy_for(&by.caller), &by.caller, &operation)?;
+    api::authorize_operation(&by.sign_in.rights().policy_for(&by.caller), &by.caller, &operation)?;
     Ok(operation)
 }
 
@@ -84,22 +84,24 @@ fn malformed(error: &serde_json::Error, outline: Outline) -> ApiError {
 pub(super) async fn receive(
     request: Request,
     outline: Outline,
-    room: &Room,
+    budget: &MemoryBudget,
     sign_in: &SignIn,
-) -> Result<Received, ApiError> {
+) -> Result<RawRequest, ApiError> {
     let (mut parts, body) = request.into_parts();
-    let extensions = (parts.extensions.remove::<Asking>(), parts.extensions.remove::<Holder>());
+    let extensions =
+        (parts.extensions.remove::<RequestContext>(), parts.extensions.remove::<LimiterKey>());
     let (Some(asking), Some(holder)) = extensions else {
         return Err(ApiError::new(ErrorCode::Internal, "a connection came without its caller"));
     };
-    let caller = signed_in(&asking)?;
+    let caller = require_caller(&asking)?;
     let anywhere = outline.verb.on(Resource::Anywhere);
-    api::admit(&sign_in.rights().policy_for(&caller), &caller, anywhere)?;
+    api::authorize(&sign_in.rights().policy_for(&caller), &caller, anywhere)?;
     let from_url = url_fields(&mut parts).await?;
-    let (mut fields, mut place) = (Map::new(), None);
+    let (mut fields, mut permit) = (Map::new(), None);
     if outline.method.has_body() {
-        let (bytes, taken) = arrived(body, outline.body_bytes_max, room, holder).await?;
-        (fields, place) = (object(&bytes, outline)?, taken);
+        let (bytes, taken) =
+            read_body_with_timeout(body, outline.body_bytes_max, budget, holder).await?;
+        (fields, permit) = (parse_json_object(&bytes, outline)?, taken);
     }
     for (name, value) in from_url {
         if fields.insert(name.clone(), Value::String(value)).is_some() {
@@ -107,23 +109,23 @@ pub(super) async fn receive(
             return Err(ApiError::new(ErrorCode::BadRequest, message).hint(usage(outline)));
         }
     }
-    let by = By { holder, caller, asking, sign_in: sign_in.clone() };
-    Ok(Received { by, fields: Value::Object(fields), body: place })
+    let by = RequestCaller { holder, caller, asking, sign_in: sign_in.clone() };
+    Ok(RawRequest { by, fields: Value::Object(fields), body: permit })
 }
 
 /// Returns the authenticated caller.
 ///
 /// # Errors
 /// [`ErrorCode::Unauthenticated`] if there is none.
-pub fn signed_in(asking: &Asking) -> Result<Arc<Caller>, ApiError> {
-    asking.who.clone().map_err(|stranger| unknown(&stranger))
+pub fn require_caller(asking: &RequestContext) -> Result<Arc<Caller>, ApiError> {
+    asking.who.clone().map_err(|reason| unauthenticated_error(&reason))
 }
 
 /// Returns the error for an unauthenticated caller.
-fn unknown(stranger: &Stranger) -> ApiError {
-    let message = match stranger {
-        Stranger::Silent => "you are not signed in".to_owned(),
-        Stranger::Refused(why) => why.to_string(),
+fn unauthenticated_error(reason: &UnauthenticatedReason) -> ApiError {
+    let message = match reason {
+        UnauthenticatedReason::Silent => "you are not signed in".to_owned(),
+        UnauthenticatedReason::Refused(why) => why.to_string(),
     };
     let hint = "sign in at /sign-in, or send `Authorization: Bearer TOKEN` with a token that `peerage \
                 token create` made";
@@ -140,7 +142,7 @@ async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError
     }
     for pair in parts.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let field = (query_text(name)?, query_text(value)?);
+        let field = (decode_query_part(name)?, decode_query_part(value)?);
         if fields.iter().any(|(name, _)| *name == field.0) {
             let message = format!("{:?} is given twice in the URL", field.0);
             return Err(ApiError::new(ErrorCode::BadRequest, message));
@@ -161,7 +163,7 @@ async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError
 }
 
 /// Decodes `%41` and `+` in a query.
-fn query_text(text: &str) -> Result<String, ApiError> {
+fn decode_query_part(text: &str) -> Result<String, ApiError> {
     let malformed = || {
         ApiError::new(
             ErrorCode::BadRequest,
@@ -174,25 +176,26 @@ fn query_text(text: &str) -> Result<String, ApiError> {
 
 /// Middleware that charges web UI forms and pages to the same memory budget as API bodies. A form
 /// is read before its handler runs, and a page is counted until it has been sent.
-pub(super) async fn page_within_bounds(
-    State(room): State<Room>,
+pub(super) async fn limit_page_memory(
+    State(budget): State<MemoryBudget>,
     request: Request,
     next: Next,
 ) -> Response {
     let (parts, body) = request.into_parts();
-    let Some(holder) = parts.extensions.get::<Holder>().copied() else {
-        return refused(&ApiError::new(
+    let Some(holder) = parts.extensions.get::<LimiterKey>().copied() else {
+        return error_response(&ApiError::new(
             ErrorCode::Internal,
             "a connection came without its caller",
         ));
     };
     let response = if parts.method == axum::http::Method::POST {
-        let is_known = parts.extensions.get::<Asking>().is_some_and(|asking| asking.who.is_ok());
-        let most = if is_known { BODY_BYTES_MAX } else { FORM_BYTES_MAX };
-        match arrived(body, most, &room, holder).await {
+        let is_known =
+            parts.extensions.get::<RequestContext>().is_some_and(|asking| asking.who.is_ok());
+        let bytes_max = if is_known { BODY_BYTES_MAX } else { FORM_BYTES_MAX };
+        match read_body_with_timeout(body, bytes_max, &budget, holder).await {
             // Hold the form's permit until the handler returns.
             Ok((bytes, _place)) => next.run(Request::from_parts(parts, Body::from(bytes))).await,
-            Err(error) => return refused(&error),
+            Err(error) => return error_response(&error),
         }
     } else {
         next.run(Request::from_parts(parts, body)).await
@@ -203,41 +206,41 @@ pub(super) async fn page_within_bounds(
     }
     let (head, body) = response.into_parts();
     let counted = match body.collect().await {
-        Ok(page) => room.whole(holder, page.to_bytes().into()),
+        Ok(page) => budget.buffered_body(holder, page.to_bytes().into()),
         Err(error) => Err(ApiError::new(ErrorCode::Internal, error.to_string())),
     };
     match counted {
         Ok(body) => Response::from_parts(head, body),
-        Err(error) => refused(&error),
+        Err(error) => error_response(&error),
     }
 }
 
 /// Reads a whole body within the size limit and the timeout, and returns it with its memory permit.
-async fn arrived(
+async fn read_body_with_timeout(
     body: Body,
-    most: usize,
-    room: &Room,
-    holder: Holder,
-) -> Result<(Vec<u8>, Option<Place>), ApiError> {
-    timeout(BODY_MAX, read(body, most, room, holder)).await.unwrap_or_else(|_| {
-        let seconds = BODY_MAX.as_secs();
+    bytes_max: usize,
+    budget: &MemoryBudget,
+    holder: LimiterKey,
+) -> Result<(Vec<u8>, Option<LimiterPermit>), ApiError> {
+    timeout(BODY_TIMEOUT, read_body(body, bytes_max, budget, holder)).await.unwrap_or_else(|_| {
+        let seconds = BODY_TIMEOUT.as_secs();
         let message = format!("the body did not arrive within {seconds} s");
         let hint = "send as many bytes as Content-Length says, or the last chunk";
         Err(ApiError::new(ErrorCode::BadRequest, message).hint(hint))
     })
 }
 
-async fn read(
+async fn read_body(
     mut body: Body,
-    most: usize,
-    room: &Room,
-    holder: Holder,
-) -> Result<(Vec<u8>, Option<Place>), ApiError> {
+    bytes_max: usize,
+    budget: &MemoryBudget,
+    holder: LimiterKey,
+) -> Result<(Vec<u8>, Option<LimiterPermit>), ApiError> {
     let mut bytes = Vec::new();
     let mut length = 0;
     // If the budget is exhausted, discard the rest of the body, so that the client gets to read the
     // error.
-    let mut place: Option<Place> = None;
+    let mut permit: Option<LimiterPermit> = None;
     let mut refused = None;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
@@ -245,56 +248,58 @@ async fn read(
         })?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
-        if length > most || refused.is_some() {
-            (bytes, place) = (Vec::new(), None);
-        } else if let Err(error) = grow(&mut place, room, holder, data.len()) {
+        if length > bytes_max || refused.is_some() {
+            (bytes, permit) = (Vec::new(), None);
+        } else if let Err(error) = grow(&mut permit, budget, holder, data.len()) {
             refused = Some(error);
         } else {
             bytes.extend_from_slice(&data);
         }
-        if length > most + REFUSED_BYTES_MAX {
+        if length > bytes_max + REFUSED_BYTES_MAX {
             break;
         }
     }
-    if length > most {
-        let message = format!("the body has more than the {most} bytes that are allowed");
+    if length > bytes_max {
+        let message = format!("the body has more than the {bytes_max} bytes that are allowed");
         return Err(ApiError::new(ErrorCode::TooLarge, message).hint("send it in smaller parts"));
     }
     match refused {
         Some(error) => Err(error),
-        None => Ok((bytes, place)),
+        None => Ok((bytes, permit)),
     }
 }
 
 fn grow(
-    place: &mut Option<Place>,
-    room: &Room,
-    holder: Holder,
+    permit: &mut Option<LimiterPermit>,
+    budget: &MemoryBudget,
+    holder: LimiterKey,
     more: usize,
 ) -> Result<(), ApiError> {
-    match place {
-        Some(place) => room.grow(place, more),
-        None => room.take(holder, more).map(|taken| *place = Some(taken)),
+    match permit {
+        Some(permit) => budget.grow(permit, more),
+        None => budget.try_reserve(holder, more).map(|taken| *permit = Some(taken)),
     }
 }
 
 /// Parses the body as a JSON object, which is empty for an empty body. Rejects values that parsing
 /// would alter.
-fn object(body: &[u8], outline: Outline) -> Result<Map<String, Value>, ApiError> {
+fn parse_json_object(body: &[u8], outline: Outline) -> Result<Map<String, Value>, ApiError> {
     let wrong =
         |message: String| ApiError::new(ErrorCode::BadRequest, message).hint(usage(outline));
     let text = std::str::from_utf8(body)
         .map_err(|error| wrong(format!("the body is not JSON: it is not UTF-8: {error}")))?;
-    let text = text::without_mark(text);
+    let text = text::strip_bom(text);
     if text.is_empty() {
         return Ok(Map::new());
     }
-    match values::sent(text) {
+    match values::parse_json_strict(text) {
         Ok(Value::Object(fields)) => Ok(fields),
         Ok(_) => Err(wrong("the body is not a JSON object".to_owned())),
-        Err(SentError::Malformed(error)) => Err(wrong(format!("the body is not JSON: {error}"))),
-        Err(twice @ SentError::Twice(_)) => Err(wrong(twice.to_string())),
-        Err(SentError::Altered(altered)) => {
+        Err(JsonInputError::Malformed(error)) => {
+            Err(wrong(format!("the body is not JSON: {error}")))
+        }
+        Err(twice @ JsonInputError::Twice(_)) => Err(wrong(twice.to_string())),
+        Err(JsonInputError::Altered(altered)) => {
             let hint = altered.hint();
             Err(ApiError::new(ErrorCode::BadRequest, altered.to_string()).hint(hint))
         }
@@ -314,11 +319,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_decoded_once() {
-        assert_eq!(query_text("a%2Fb+c%2520").unwrap(), "a/b c%20");
-        assert_eq!(query_text("%C3%A9").unwrap(), "é");
+    fn query_is_decoded_only_once() {
+        assert_eq!(decode_query_part("a%2Fb+c%2520").unwrap(), "a/b c%20");
+        assert_eq!(decode_query_part("%C3%A9").unwrap(), "é");
         for broken in ["%", "%4", "%zz", "%ff", "%+1"] {
-            assert_eq!(query_text(broken).unwrap_err().code, ErrorCode::BadRequest, "{broken}");
+            assert_eq!(
+                decode_query_part(broken).unwrap_err().code,
+                ErrorCode::BadRequest,
+                "{broken}"
+            );
         }
     }
 }

@@ -14,13 +14,13 @@ use tokio::sync::watch;
 const SOCKET_MODE: u32 = 0o666;
 
 /// Mode of the socket's directory, if the agent has to create it.
-const FOLDER_MODE: u32 = 0o755;
+const DIRECTORY_MODE: u32 = 0o755;
 
 /// Why the socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Another agent is listening on it.
-    #[error("an agent{} already answers on {}", of_process(.pid), .path.display())]
+    #[error("an agent{} already answers on {}", process_suffix(.pid), .path.display())]
     InUse {
         /// The socket's path.
         path: PathBuf,
@@ -47,7 +47,7 @@ pub enum BindError {
     },
 }
 
-fn of_process(pid: &Option<i32>) -> String {
+fn process_suffix(pid: &Option<i32>) -> String {
     pid.map(|pid| format!(" (process {pid})")).unwrap_or_default()
 }
 
@@ -75,14 +75,14 @@ impl Socket {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             fs::DirBuilder::new()
                 .recursive(true)
-                .mode(FOLDER_MODE)
+                .mode(DIRECTORY_MODE)
                 .create(folder)
                 .map_err(io_error)?;
         }
-        clear_the_way(path).await?;
+        remove_stale_socket(path).await?;
         let listener = UnixListener::bind(path).map_err(io_error)?;
         fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE)).map_err(io_error)?;
-        let file = identity(path).map_err(io_error)?;
+        let file = file_identity(path).map_err(io_error)?;
         Ok(Self { listener, path: path.to_owned(), file, refused: watch::Sender::new(false) })
     }
 
@@ -92,7 +92,7 @@ impl Socket {
     }
 
     /// Subscribes to whether the last `accept` failed for lack of file descriptors.
-    pub fn refused(&self) -> watch::Receiver<bool> {
+    pub fn watch_fd_exhaustion(&self) -> watch::Receiver<bool> {
         self.refused.subscribe()
     }
 
@@ -109,7 +109,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        if identity(&self.path).is_ok_and(|file| file == self.file) {
+        if file_identity(&self.path).is_ok_and(|file| file == self.file) {
             // If this fails, the next agent detects the stale socket and replaces it.
             let _ = fs::remove_file(&self.path);
         }
@@ -117,7 +117,7 @@ impl Drop for Socket {
 }
 
 /// Removes a stale socket at `path`. Fails if the socket is in use or the file is not a socket.
-async fn clear_the_way(path: &Path) -> Result<(), BindError> {
+async fn remove_stale_socket(path: &Path) -> Result<(), BindError> {
     let io_error = |source| BindError::Io { path: path.to_owned(), source };
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -143,7 +143,7 @@ async fn clear_the_way(path: &Path) -> Result<(), BindError> {
     }
 }
 
-fn identity(path: &Path) -> io::Result<(u64, u64)> {
+fn file_identity(path: &Path) -> io::Result<(u64, u64)> {
     fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
 }
 
@@ -152,18 +152,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn everyone_may_connect_and_the_file_goes_with_the_agent() {
+    async fn socket_is_world_writable_and_removed_on_drop() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("run/peerage/s");
         let socket = Socket::bind(&path).await.unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, SOCKET_MODE);
-        assert_eq!(fs::metadata(path.parent().unwrap()).unwrap().mode() & 0o777, FOLDER_MODE);
+        assert_eq!(fs::metadata(path.parent().unwrap()).unwrap().mode() & 0o777, DIRECTORY_MODE);
         drop(socket);
         assert!(!path.exists());
     }
 
     #[tokio::test]
-    async fn a_living_agent_is_named_and_left_in_peace() {
+    async fn bind_fails_and_names_the_running_agent() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
         let first = Socket::bind(&path).await.unwrap();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_dead_agent_left_is_replaced() {
+    async fn stale_socket_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_is_no_socket_is_not_touched() {
+    async fn regular_file_at_socket_path_is_untouched() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notes");
         fs::write(&path, "dear diary").unwrap();
@@ -193,7 +193,7 @@ mod tests {
 
     /// The path is rejected before anything is created, including its directory.
     #[tokio::test]
-    async fn a_path_that_is_too_long_is_refused_with_its_length() {
+    async fn overlong_path_is_rejected_with_its_length() {
         let home = tempfile::tempdir().unwrap();
         let folder = home.path().join("x".repeat(SOCKET_PATH_BYTES_MAX));
         let path = folder.join("s");
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_file_of_a_successor_is_not_taken_away() {
+    async fn drop_keeps_the_socket_of_a_successor() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
         let old = Socket::bind(&path).await.unwrap();

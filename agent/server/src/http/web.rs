@@ -33,24 +33,25 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::connections::{
-    ACCEPT_PAUSE, BUFFER_BYTES, HEAD_TIMEOUT, Refused, STALL_MAX, all_ended, http1, until,
+    ACCEPT_PAUSE, BUFFER_BYTES, HEAD_TIMEOUT, RefusalLog, WRITE_TIMEOUT, http1, join_connections,
+    serve_until_shutdown,
 };
-use super::json::refused;
-use super::patient::Patient;
+use super::fair_limiter::{FairLimiter, LimitReachedError, LimiterCapacity, LimiterKey};
+use super::in_flight::ConnectionActivity;
+use super::json::error_response;
 use super::peer::{Peer, agent_uid};
-use super::places::{Holder, Places, Size, Taken};
-use super::under_way::Activity;
+use super::write_timeout::WriteTimeout;
 
 /// Limit on open connections. One network may use a quarter of what the others leave, and trusted
 /// proxies have a reserve.
-const CONNECTIONS: Size = Size { own: 256, rest: 1024 };
+const CONNECTIONS: LimiterCapacity = LimiterCapacity { reserved: 256, shared: 1024 };
 
 /// Limit on in-flight requests, each counted until the last byte of its response is written. One
 /// HTTP/2 connection can have many.
-const REQUESTS: Size = Size { own: 256, rest: 2048 };
+const REQUESTS: LimiterCapacity = LimiterCapacity { reserved: 256, shared: 2048 };
 
 /// Timeout for the first bytes and the TLS handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first byte of a TLS connection: the handshake record type (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -69,7 +70,7 @@ const WINDOW_BYTES: u32 = 64 * 1024;
 const PREFACE_BYTES: usize = 24 + 9;
 
 /// Interval between checks for idle or stalled connections.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The socket and configuration of the HTTPS listener.
 pub struct Web {
@@ -84,9 +85,9 @@ pub struct Web {
 /// Serves the router over HTTPS until `shutdown`, then gives in-flight requests up to five seconds
 /// to finish.
 pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
-    let places = Places::new(CONNECTIONS, agent_uid());
-    let requests = Places::new(REQUESTS, agent_uid());
-    let mut refused = Refused::default();
+    let places = FairLimiter::new(CONNECTIONS, agent_uid());
+    let requests = FairLimiter::new(REQUESTS, agent_uid());
+    let mut refused = RefusalLog::default();
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -104,12 +105,12 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
         };
         let address = remote.ip().to_canonical();
         let holder = match web.proxies.contains(&address) {
-            true => Holder::Proxy,
-            false => Holder::from(address),
+            true => LimiterKey::Proxy,
+            false => LimiterKey::from(address),
         };
-        let Ok(place) = places.take(holder, 1) else {
+        let Ok(permit) = places.try_acquire(holder, 1) else {
             // No error can be sent before the TLS handshake, so just close the connection.
-            refused.note(holder);
+            refused.record(holder);
             continue;
         };
         let (proxies, certificate) = (web.proxies.clone(), web.certificate.clone());
@@ -117,24 +118,24 @@ pub async fn serve_web(web: Web, router: Router, shutdown: CancellationToken) {
         let (requests, shutdown) = (requests.clone(), shutdown.clone());
         connections.spawn(async move {
             let served =
-                serve_one(stream, address, proxies, certificate, router, requests, shutdown);
+                serve_connection(stream, address, proxies, certificate, router, requests, shutdown);
             if let Err(error) = served.await {
                 debug!(%remote, error, "a connection broke");
             }
-            drop(place);
+            drop(permit);
         });
     }
     drop(web.listener);
-    all_ended(connections).await;
+    join_connections(connections).await;
 }
 
-async fn serve_one(
+async fn serve_connection(
     stream: TcpStream,
     address: IpAddr,
     proxies: Arc<[IpAddr]>,
     certificate: WebCertificate,
     router: Router,
-    requests: Places,
+    requests: FairLimiter,
     shutdown: CancellationToken,
 ) -> Result<(), String> {
     // Disable Nagle's algorithm, which would delay small responses until earlier ones are
@@ -142,32 +143,36 @@ async fn serve_one(
     let _ = stream.set_nodelay(true);
     let begun = Instant::now();
     let mut first = [0];
-    let peeked = timeout(HANDSHAKE_MAX, stream.peek(&mut first)).await;
-    match peeked.map_err(|_| "the client sent nothing".to_owned())?.map_err(|error| error.to_string())? {
+    let peeked = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
+    match peeked
+        .map_err(|_| "the client sent nothing".to_owned())?
+        .map_err(|error| error.to_string())?
+    {
         0 => return Ok(()),
-        _ if first[0] != TLS_HANDSHAKE => return redirect(stream).await,
+        _ if first[0] != TLS_HANDSHAKE => return redirect_to_https(stream).await,
         _ => {}
     }
     let current = certificate.current().await.map_err(|error| error.to_string())?;
     let handshake =
-        TlsAcceptor::from(current.config.clone()).accept(Patient::new(stream, STALL_MAX));
-    let left = HANDSHAKE_MAX.saturating_sub(begun.elapsed());
-    let stream = timeout(left, handshake).await.map_err(|_| "the TLS handshake timed out".to_owned())?;
+        TlsAcceptor::from(current.config.clone()).accept(WriteTimeout::new(stream, WRITE_TIMEOUT));
+    let left = HANDSHAKE_TIMEOUT.saturating_sub(begun.elapsed());
+    let stream =
+        timeout(left, handshake).await.map_err(|_| "the TLS handshake timed out".to_owned())?;
     let stream = stream.map_err(|error| error.to_string())?;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
 
-    let activity = Activity::new();
+    let activity = ConnectionActivity::new();
     let router = TowerToHyperService::new(router);
     let noted = activity.clone();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let peer = Peer::of_request(address, &proxies, request.headers());
-        let (place, taken) = match requests.take(peer.holder, 1) {
-            Ok(place) => (Some(place), None),
+        let (permit, taken) = match requests.try_acquire(peer.holder, 1) {
+            Ok(permit) => (Some(permit), None),
             Err(taken) => (None, Some(taken)),
         };
-        let under_way = noted.begin(place);
+        let in_flight = noted.begin(permit);
         let mut request = request.map(|body| match is_http2 {
-            true => under_way.asked(body),
+            true => in_flight.wrap_request(body),
             false => Body::new(body),
         });
         let answering = match taken {
@@ -180,9 +185,9 @@ async fn serve_one(
         async move {
             let response = match answering {
                 Ok(answering) => answering.await?,
-                Err(taken) => too_many(taken),
+                Err(taken) => too_many_requests(taken),
             };
-            Ok::<Response, Infallible>(response.map(|body| under_way.answered(body)))
+            Ok::<Response, Infallible>(response.map(|body| in_flight.wrap_response(body)))
         }
     });
     let ended = if is_http2 {
@@ -194,11 +199,11 @@ async fn serve_one(
             .initial_connection_window_size(2 * WINDOW_BYTES)
             .max_send_buf_size(BUFFER_BYTES)
             .keep_alive_interval(HEAD_TIMEOUT)
-            .keep_alive_timeout(HANDSHAKE_MAX)
-            .serve_connection(TokioIo::new(Prompt::new(stream, PREFACE_BYTES)), service);
+            .keep_alive_timeout(HANDSHAKE_TIMEOUT)
+            .serve_connection(TokioIo::new(PrefaceTimeout::new(stream, PREFACE_BYTES)), service);
         let over = async {
-            while !activity.is_idle() && !activity.stalls() {
-                sleep(LOOK_EVERY).await;
+            while !activity.is_idle() && !activity.is_stalled() {
+                sleep(IDLE_CHECK_INTERVAL).await;
             }
         };
         let end = async {
@@ -207,34 +212,42 @@ async fn serve_one(
                 () = over => {}
             }
         };
-        until(end, connection).await
+        serve_until_shutdown(end, connection).await
     } else {
-        until(shutdown.cancelled(), http1().serve_connection(TokioIo::new(stream), service)).await
+        serve_until_shutdown(
+            shutdown.cancelled(),
+            http1().serve_connection(TokioIo::new(stream), service),
+        )
+        .await
     };
     ended.map_err(|error| error.to_string())
 }
 
-fn too_many(taken: Taken) -> Response {
+fn too_many_requests(taken: LimitReachedError) -> Response {
     let message = match taken.held {
         0 => "the agent has reached its limit of concurrent requests".to_owned(),
         held => {
             format!("{held} requests from your network are under way, and no more are taken now")
         }
     };
-    refused(&ApiError::new(ErrorCode::Busy, message).hint("wait for the answers, and try again"))
+    error_response(
+        &ApiError::new(ErrorCode::Busy, message).hint("wait for the answers, and try again"),
+    )
 }
 
 /// Redirects a plain HTTP request to the same URL with HTTPS.
-async fn redirect(stream: TcpStream) -> Result<(), String> {
+async fn redirect_to_https(stream: TcpStream) -> Result<(), String> {
     let answer = service_fn(|request: hyper::Request<Incoming>| async move {
-        Ok::<Response, Infallible>(elsewhere(&request))
+        Ok::<Response, Infallible>(plain_http_response(&request))
     });
     let answering = http1().keep_alive(false).serve_connection(TokioIo::new(stream), answer);
-    let ended = timeout(HANDSHAKE_MAX, answering).await.map_err(|_| "the redirect to HTTPS timed out".to_owned())?;
+    let ended = timeout(HANDSHAKE_TIMEOUT, answering)
+        .await
+        .map_err(|_| "the redirect to HTTPS timed out".to_owned())?;
     ended.map_err(|error| error.to_string())
 }
 
-fn elsewhere(request: &hyper::Request<Incoming>) -> Response {
+fn plain_http_response(request: &hyper::Request<Incoming>) -> Response {
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     let to = host.and_then(|host| HeaderValue::try_from(format!("https://{host}{path}")).ok());
@@ -247,7 +260,7 @@ fn elsewhere(request: &hyper::Request<Incoming>) -> Response {
         }
         _ => {
             let message = "this port speaks HTTPS, and what was sent here was readable on the way";
-            refused(
+            error_response(
                 &ApiError::new(ErrorCode::BadRequest, message).hint("begin the URL with https://"),
             )
         }
@@ -255,19 +268,19 @@ fn elsewhere(request: &hyper::Request<Incoming>) -> Response {
 }
 
 /// A stream whose reads time out unless its first bytes arrive in time.
-struct Prompt<S> {
+struct PrefaceTimeout<S> {
     stream: S,
     /// The number of bytes still expected, and their deadline.
     awaited: Option<(usize, Pin<Box<Sleep>>)>,
 }
 
-impl<S> Prompt<S> {
+impl<S> PrefaceTimeout<S> {
     fn new(stream: S, bytes: usize) -> Self {
-        Self { stream, awaited: Some((bytes, Box::pin(sleep(HANDSHAKE_MAX)))) }
+        Self { stream, awaited: Some((bytes, Box::pin(sleep(HANDSHAKE_TIMEOUT)))) }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Prompt<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -287,7 +300,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Prompt<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Prompt<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -11,7 +11,7 @@ use peerage_model::guests::{Health, State};
 use peerage_model::metrics;
 use peerage_types::notice::NoticeKind;
 
-use crate::api::Figures;
+use crate::api::MetricsSnapshot;
 
 /// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Metric {
     pub label: Option<&'static str>,
     /// The one-sentence help text.
     pub help: &'static str,
-    read: fn(&Figures) -> Vec<Sample>,
+    read: fn(&MetricsSnapshot) -> Vec<Sample>,
 }
 
 /// A formatted label value and metric value. A metric without a label has one sample, or none if it
@@ -53,7 +53,7 @@ const fn gauge(
     name: &'static str,
     label: Option<&'static str>,
     help: &'static str,
-    read: fn(&Figures) -> Vec<Sample>,
+    read: fn(&MetricsSnapshot) -> Vec<Sample>,
 ) -> Metric {
     Metric { name, kind: MetricKind::Gauge, label, help, read }
 }
@@ -61,7 +61,7 @@ const fn gauge(
 const fn counter(
     name: &'static str,
     help: &'static str,
-    read: fn(&Figures) -> Vec<Sample>,
+    read: fn(&MetricsSnapshot) -> Vec<Sample>,
 ) -> Metric {
     Metric { name, kind: MetricKind::Counter, label: None, help, read }
 }
@@ -72,7 +72,7 @@ pub const METRICS: &[Metric] = &[
         vec![labelled(&f.status.version, 1)]
     }),
     gauge("peerage_uptime_seconds", None, "Time since the agent started.", |f| {
-        one(f.status.uptime_s)
+        single_sample(f.status.uptime_s)
     }),
     gauge(
         "peerage_members",
@@ -81,33 +81,33 @@ pub const METRICS: &[Metric] = &[
         |f| {
             STATES
                 .iter()
-                .map(|state| labelled(state.word(), count(f, |m| m.state == *state)))
+                .map(|state| labelled(state.as_str(), count_members(f, |m| m.state == *state)))
                 .collect()
         },
     ),
     gauge("peerage_members_failed", None, "Members that are down, and not in maintenance.", |f| {
-        one(count(f, |m| m.state == MemberState::Down && m.maintenance.is_none()))
+        single_sample(count_members(f, |m| m.state == MemberState::Down && m.maintenance.is_none()))
     }),
     gauge("peerage_members_in_maintenance", None, "Members that are in maintenance.", |f| {
-        one(count(f, |m| m.maintenance.is_some()))
+        single_sample(count_members(f, |m| m.maintenance.is_some()))
     }),
     gauge("peerage_guests", Some("state"), "The guests of this node by their state.", |f| {
         let count = |state| f.guests.guests.iter().filter(|guest| guest.state == state).count();
-        State::ALL.map(|state| labelled(state.word(), count(state))).into()
+        State::ALL.map(|state| labelled(state.as_str(), count(state))).into()
     }),
     gauge("peerage_engines", Some("health"), "The engines of this node by their health.", |f| {
         let count = |health| f.guests.sources.iter().filter(|it| it.health == health).count();
-        Health::ALL.map(|health| labelled(health.word(), count(health))).into()
+        Health::ALL.map(|health| labelled(health.as_str(), count(health))).into()
     }),
     counter(
         "peerage_guest_actions_total",
         "Starts, stops and other actions that were done to guests of this node.",
-        |f| one(f.power.done),
+        |f| single_sample(f.power.done),
     ),
     counter(
         "peerage_guest_actions_failed_total",
         "Such actions that failed, or were refused.",
-        |f| one(f.power.failed),
+        |f| single_sample(f.power.failed),
     ),
     gauge(
         "peerage_member_round_trip_seconds",
@@ -122,22 +122,22 @@ pub const METRICS: &[Metric] = &[
         "peerage_members_in_sync",
         None,
         "Members whose settings are in sync with this node.",
-        |f| one(count(f, |m| !m.state.is_gone() && is_in_sync(m, f))),
+        |f| single_sample(count_members(f, |m| !m.state.is_gone() && is_in_sync(m, f))),
     ),
     gauge(
         "peerage_members_lagging",
         None,
         "Members whose settings are not known to be in sync with this node.",
-        |f| one(count(f, |m| !m.state.is_gone() && !is_in_sync(m, f))),
+        |f| single_sample(count_members(f, |m| !m.state.is_gone() && !is_in_sync(m, f))),
     ),
     gauge("peerage_settings_documents", None, "Documents in the settings.", |f| {
-        one(f.status.settings.documents)
+        single_sample(f.status.settings.documents)
     }),
     counter("peerage_settings_changes_total", "Changes of settings, written on any node.", |f| {
-        one(f.changes)
+        single_sample(f.changes)
     }),
     gauge("peerage_settings_conflicts", None, "Unresolved conflicts in the settings.", |f| {
-        one(f.status.settings.conflicts)
+        single_sample(f.status.settings.conflicts)
     }),
     gauge(
         "peerage_mirror_documents",
@@ -171,15 +171,15 @@ pub const METRICS: &[Metric] = &[
         "peerage_notifications_waiting",
         None,
         "Notifications that are queued on this node for delivery.",
-        |f| one(f.notifications.waiting),
+        |f| single_sample(f.notifications.waiting),
     ),
     counter("peerage_notifications_sent_total", "Notifications that this node has sent.", |f| {
-        one(f.notifications.sent)
+        single_sample(f.notifications.sent)
     }),
     counter(
         "peerage_notifications_given_up_total",
         "Notifications that this node dropped because there were too many or they were too old.",
-        |f| one(f.notifications.given_up),
+        |f| single_sample(f.notifications.given_up),
     ),
     gauge(
         "peerage_settings_bytes",
@@ -199,48 +199,52 @@ pub const METRICS: &[Metric] = &[
         "peerage_settings_limit_bytes",
         None,
         "How large the live part may grow before writes are refused.",
-        |f| one(f.status.settings.room.limit_bytes),
+        |f| single_sample(f.status.settings.room.limit_bytes),
     ),
     gauge(
         "peerage_settings_writers",
         None,
         "Agent runs that wrote settings and still have an entry in the version vector.",
-        |f| one(f.status.settings.room.writers),
+        |f| single_sample(f.status.settings.room.writers),
     ),
-    counter(
-        "peerage_settings_agreements_total",
-        "Completed garbage-collection rounds.",
-        |f| one(f.status.settings.room.agreements),
-    ),
+    counter("peerage_settings_agreements_total", "Completed garbage-collection rounds.", |f| {
+        single_sample(f.status.settings.room.agreements)
+    }),
     gauge("peerage_journal_bytes", None, "Size of the journal on this node's disk.", |f| {
-        one(f.status.settings.room.journal_bytes)
+        single_sample(f.status.settings.room.journal_bytes)
     }),
     counter("peerage_mesh_received_bytes_total", "Bytes received from members.", |f| {
-        one(f.mesh.bytes_in)
+        single_sample(f.mesh.bytes_in)
     }),
-    counter("peerage_mesh_sent_bytes_total", "Bytes sent to members.", |f| one(f.mesh.bytes_out)),
+    counter("peerage_mesh_sent_bytes_total", "Bytes sent to members.", |f| {
+        single_sample(f.mesh.bytes_out)
+    }),
     gauge("peerage_mesh_peers", None, "Members that are currently connected.", |f| {
-        one(f.peers)
+        single_sample(f.peers)
     }),
     counter("peerage_mesh_connections_total", "Connections made with members.", |f| {
-        one(f.mesh.connections)
+        single_sample(f.mesh.connections)
     }),
     counter("peerage_mesh_handshakes_total", "Incoming handshakes.", |f| {
-        one(f.mesh.handshakes_in)
+        single_sample(f.mesh.handshakes_in)
     }),
     counter("peerage_mesh_dials_total", "Outgoing connection attempts.", |f| {
-        one(f.mesh.dials)
+        single_sample(f.mesh.dials)
     }),
-    counter(
-        "peerage_mesh_dial_failures_total",
-        "Outgoing connection attempts that failed.",
-        |f| one(f.mesh.dials_failed),
-    ),
+    counter("peerage_mesh_dial_failures_total", "Outgoing connection attempts that failed.", |f| {
+        single_sample(f.mesh.dials_failed)
+    }),
     gauge(
         "peerage_clock_offset_seconds",
         None,
         "How far this node's clock is ahead of its peers' median; absent where there are no peers.",
-        |f| f.status.clock.iter().flat_map(|clock| one(clock.ahead_ms as f64 / 1e3)).collect(),
+        |f| {
+            f.status
+                .clock
+                .iter()
+                .flat_map(|clock| single_sample(clock.ahead_ms as f64 / 1e3))
+                .collect()
+        },
     ),
     gauge(
         "peerage_notices",
@@ -249,7 +253,7 @@ pub const METRICS: &[Metric] = &[
         |f| {
             let stands =
                 |kind: &str| f.status.notices.iter().any(|n| n.kind.as_deref() == Some(kind));
-            let kinds = NoticeKind::ALL.into_iter().map(NoticeKind::word);
+            let kinds = NoticeKind::ALL.into_iter().map(NoticeKind::as_str);
             kinds.map(|kind| labelled(kind, u8::from(stands(kind)))).collect()
         },
     ),
@@ -275,7 +279,7 @@ const STATES: [MemberState; 5] = [
     MemberState::Removed,
 ];
 
-fn one(value: impl ToString) -> Vec<Sample> {
+fn single_sample(value: impl ToString) -> Vec<Sample> {
     vec![(String::new(), value.to_string())]
 }
 
@@ -283,16 +287,16 @@ fn labelled(label: &str, value: impl ToString) -> Sample {
     (label.to_owned(), value.to_string())
 }
 
-fn count(figures: &Figures, counts: impl Fn(&&Member) -> bool) -> usize {
+fn count_members(figures: &MetricsSnapshot, counts: impl Fn(&&Member) -> bool) -> usize {
     figures.members.iter().filter(counts).count()
 }
 
-fn is_in_sync(member: &Member, figures: &Figures) -> bool {
+fn is_in_sync(member: &Member, figures: &MetricsSnapshot) -> bool {
     member.is_self || member.digest.as_ref() == Some(&figures.status.settings.digest)
 }
 
 /// Renders the metrics in the Prometheus text format.
-pub(super) fn text(figures: &Figures) -> String {
+pub(super) fn render_text(figures: &MetricsSnapshot) -> String {
     let mut text = String::new();
     for metric in METRICS {
         let Metric { name, kind, label, help, read } = metric;
@@ -304,7 +308,7 @@ pub(super) fn text(figures: &Figures) -> String {
         text.push_str(&head);
         for (of, value) in samples {
             let label = label.filter(|_| !of.is_empty());
-            let label = label.map(|label| format!("{{{label}=\"{}\"}}", escaped(&of)));
+            let label = label.map(|label| format!("{{{label}=\"{}\"}}", escape_label(&of)));
             let _ = writeln!(text, "{name}{} {value}", label.unwrap_or_default());
         }
     }
@@ -312,7 +316,7 @@ pub(super) fn text(figures: &Figures) -> String {
 }
 
 /// Returns the metrics as samples for other formats.
-pub(super) fn samples(figures: &Figures) -> Vec<metrics::Sample> {
+pub(super) fn samples(figures: &MetricsSnapshot) -> Vec<metrics::Sample> {
     let of_metric = |metric: &'static Metric| {
         (metric.read)(figures).into_iter().filter_map(|(of, value)| {
             Some(metrics::Sample {
@@ -327,7 +331,7 @@ pub(super) fn samples(figures: &Figures) -> Vec<metrics::Sample> {
 }
 
 /// Escapes backslashes, quotes and newlines in a label value.
-fn escaped(value: &str) -> String {
+fn escape_label(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
@@ -341,10 +345,10 @@ mod tests {
     const SCRAPE: &str = include_str!("../../../../deploy/prometheus.yml");
 
     #[test]
-    fn what_is_deployed_names_only_metrics_that_there_are() {
+    fn deploy_files_use_only_existing_metrics() {
         let known: BTreeSet<_> = METRICS.iter().map(|metric| metric.name).collect();
         for (file, text) in [("grafana.json", DASHBOARD), ("prometheus.yml", SCRAPE)] {
-            let named = names(text);
+            let named = metric_names_in(text);
             assert!(!named.is_empty(), "{file} names no metric at all");
             let strange: Vec<_> = named.iter().filter(|name| !known.contains(**name)).collect();
             assert!(strange.is_empty(), "{file} names {strange:?}");
@@ -352,12 +356,12 @@ mod tests {
     }
 
     #[test]
-    fn a_label_cannot_end_early() {
-        assert_eq!(escaped("a\"} 1\nb\\"), "a\\\"} 1\\nb\\\\");
+    fn label_values_are_escaped() {
+        assert_eq!(escape_label("a\"} 1\nb\\"), "a\\\"} 1\\nb\\\\");
     }
 
     /// Returns the words in `text` that start with `peerage_`.
-    fn names(text: &str) -> BTreeSet<&str> {
+    fn metric_names_in(text: &str) -> BTreeSet<&str> {
         let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
         text.split(|c| !is_part(c)).filter(|word| word.starts_with("peerage_")).collect()
     }

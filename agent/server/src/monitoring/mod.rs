@@ -18,14 +18,14 @@ use axum::{Json, Router};
 use peerage_api::ApiError;
 use peerage_model::access::{Area, Resource, Verb};
 use peerage_model::metrics::Report;
-use peerage_services::access::Asking;
-use peerage_services::apply::Meter;
+use peerage_services::access::RequestContext;
+use peerage_services::apply::MetricsSource;
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::api::{Agent, admit};
-use crate::http::{refused, signed_in};
+use crate::api::{Agent, authorize};
+use crate::http::{error_response, require_caller};
 
 pub use metrics::{METRICS, Metric, MetricKind};
 
@@ -33,24 +33,25 @@ pub use metrics::{METRICS, Metric, MetricKind};
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// How long the rendered metrics are cached.
-const TOLD_FOR: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// Returns the monitoring routes. With `is_open`, the metrics need no authentication.
 pub fn routes(agent: Agent, is_open: bool) -> Router {
-    let desk = Desk { agent, is_open, told: Arc::default() };
-    let figures = |State(desk): State<Desk>, Extension(asking): Extension<Asking>| async move {
-        desk.figures(&asking).await.unwrap_or_else(|error| refused(&error))
+    let state = MonitoringState { agent, is_open, cache: Arc::default() };
+    let figures = |State(state): State<MonitoringState>,
+                   Extension(asking): Extension<RequestContext>| async move {
+        state.metrics_response(&asking).await.unwrap_or_else(|error| error_response(&error))
     };
-    Router::new().route("/healthz", get(health)).route("/metrics", get(figures)).with_state(desk)
+    Router::new().route("/healthz", get(health)).route("/metrics", get(figures)).with_state(state)
 }
 
 /// Returns a source of the same metrics, for pushing to external metric servers.
-pub fn meter(agent: Agent) -> Meter {
+pub fn meter(agent: Agent) -> MetricsSource {
     let started_ms = agent.now_ms();
     Arc::new(move || {
         let agent = agent.clone();
         Box::pin(async move {
-            let samples = metrics::samples(&agent.figures().await.map_err(|error| error.message)?);
+            let samples = metrics::samples(&agent.metrics().await.map_err(|error| error.message)?);
             let (node, datacenter) = agent.names();
             let datacenter = datacenter.unwrap_or_default();
             Ok(Report { datacenter, node, started_ms, at_ms: agent.now_ms(), samples })
@@ -60,38 +61,38 @@ pub fn meter(agent: Agent) -> Meter {
 
 /// The state of the monitoring endpoints.
 #[derive(Clone)]
-struct Desk {
+struct MonitoringState {
     agent: Agent,
     /// Whether everyone may read the metrics.
     is_open: bool,
     /// The cached metrics text and its creation time.
-    told: Arc<Mutex<Option<(Instant, Bytes)>>>,
+    cache: Arc<Mutex<Option<(Instant, Bytes)>>>,
 }
 
-async fn health(State(desk): State<Desk>) -> Response {
-    let (status, told) = match desk.agent.readiness().await {
+async fn health(State(state): State<MonitoringState>) -> Response {
+    let (status, body) = match state.agent.readiness().await {
         Ok(()) => (StatusCode::OK, json!({"ready": true})),
         Err(why) => {
             (StatusCode::SERVICE_UNAVAILABLE, json!({"ready": false, "message": why.to_string()}))
         }
     };
-    (status, [(CACHE_CONTROL, "no-store")], Json(told)).into_response()
+    (status, [(CACHE_CONTROL, "no-store")], Json(body)).into_response()
 }
 
-impl Desk {
-    async fn figures(&self, asking: &Asking) -> Result<Response, ApiError> {
+impl MonitoringState {
+    async fn metrics_response(&self, asking: &RequestContext) -> Result<Response, ApiError> {
         if !self.is_open {
             let policy = self.agent.sign_in().rights().policy();
             let right = Verb::audit(Area::DataCenter).on(Resource::Root);
-            admit(&policy, &*signed_in(asking)?, right)?;
+            authorize(&policy, &*require_caller(asking)?, right)?;
         }
         // Collect the metrics at most once a second, regardless of the number of clients.
-        let mut told = self.told.lock().await;
-        let text = match told.take().filter(|(made, _)| made.elapsed() < TOLD_FOR) {
+        let mut cached = self.cache.lock().await;
+        let text = match cached.take().filter(|(made, _)| made.elapsed() < CACHE_TTL) {
             Some((made, text)) => (made, text),
-            None => (Instant::now(), metrics::text(&self.agent.figures().await?).into()),
+            None => (Instant::now(), metrics::render_text(&self.agent.metrics().await?).into()),
         };
-        *told = Some(text.clone());
+        *cached = Some(text.clone());
         Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text.1).into_response())
     }
 }

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_found_by_its_number() {
+    fn user_is_found_by_uid() {
         let passwd = "root:x:0:0:root:/root:/bin/sh\nbroken\nalice:x:1000:990::/:/bin/sh\n";
         let alice = HostUser { name: "alice".into(), group: 990 };
         assert_eq!(HostUser::find(passwd, 1000), Some(alice));

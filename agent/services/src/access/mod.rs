@@ -4,18 +4,18 @@
 //! [`Rights`] combines the cluster's access policy with this host's local users. [`SignIn`]
 //! authenticates a caller by password, sign-in link, session ticket or API token.
 
-mod asking;
-mod codes;
+mod context;
 mod host_user;
-mod links;
+mod login_links;
 mod passwords;
 mod rights;
 mod sessions;
 mod sign_in;
+mod totp;
 
-pub use asking::{Asking, Stranger};
+pub use context::{RequestContext, UnauthenticatedReason};
 pub use host_user::HostUser;
-pub use links::LINK_LASTS;
+pub use login_links::LINK_LIFETIME;
 pub use rights::Rights;
-pub use sessions::{Seen, Visitor};
-pub use sign_in::{NotSignedIn, Recognised, SignIn, SignedIn};
+pub use sessions::{ClientInfo, SessionRecord};
+pub use sign_in::{IssuedTicket, SignIn, SignInError, TicketCaller};

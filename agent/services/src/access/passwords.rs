@@ -7,7 +7,7 @@ use std::thread::available_parallelism;
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
-use peerage_crdt::composed;
+use peerage_crdt::to_nfc;
 use tokio::sync::Semaphore;
 
 /// Memory cost of one hash, in KiB. 19 MiB with two passes is the first recommendation of the OWASP
@@ -16,7 +16,7 @@ const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 
 /// Maximum number of concurrent hashes. Each uses [`MEMORY_KIB`].
-const AT_ONCE_MAX: usize = 2;
+const CONCURRENT_HASHES_MAX: usize = 2;
 
 /// Maximum number of queued sign-ins.
 const WAITING_MAX: usize = 64;
@@ -24,32 +24,32 @@ const WAITING_MAX: usize = 64;
 /// The password hashing queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many people sign in just now: try again in a moment")]
-pub struct Crowded;
+pub struct Overloaded;
 
 /// A password hasher with a concurrency limit. Cheap to clone; clones share the limit.
 #[derive(Debug, Clone)]
-pub(super) struct Passwords {
-    turns: Arc<Semaphore>,
-    places: Arc<Semaphore>,
+pub(super) struct PasswordHashPool {
+    running: Arc<Semaphore>,
+    queue_slots: Arc<Semaphore>,
 }
 
-impl Passwords {
+impl PasswordHashPool {
     pub(super) fn new() -> Self {
         // Leave a CPU free for the agent if there are several.
         let processors = available_parallelism().map_or(1, usize::from);
-        let at_once = (processors / 2).clamp(1, AT_ONCE_MAX);
+        let at_once = (processors / 2).clamp(1, CONCURRENT_HASHES_MAX);
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
-        Self { turns: semaphore(at_once), places: semaphore(WAITING_MAX) }
+        Self { running: semaphore(at_once), queue_slots: semaphore(WAITING_MAX) }
     }
 
     /// Hashes a password into a PHC string.
     ///
     /// # Errors
-    /// [`Crowded`].
-    pub(super) async fn hash(&self, password: String) -> Result<String, Crowded> {
+    /// [`Overloaded`].
+    pub(super) async fn hash(&self, password: String) -> Result<String, Overloaded> {
         let salt: [u8; 16] = rand::random();
         self.compute(move || {
-            let hashed = argon2().hash_password_with_salt(composed(&password).as_bytes(), &salt);
+            let hashed = argon2().hash_password_with_salt(to_nfc(&password).as_bytes(), &salt);
             hashed.expect("the salt and the parameters fit").to_string()
         })
         .await
@@ -59,16 +59,14 @@ impl Passwords {
     /// `false`, so timing does not reveal which users exist.
     ///
     /// # Errors
-    /// [`Crowded`].
+    /// [`Overloaded`].
     pub(super) async fn verify(
         &self,
         password: String,
         hash: Option<String>,
-    ) -> Result<bool, Crowded> {
+    ) -> Result<bool, Overloaded> {
         self.compute(move || match hash.as_deref().map(PasswordHash::new) {
-            Some(Ok(hash)) => {
-                argon2().verify_password(composed(&password).as_bytes(), &hash).is_ok()
-            }
+            Some(Ok(hash)) => argon2().verify_password(to_nfc(&password).as_bytes(), &hash).is_ok(),
             _ => {
                 let _ = argon2().hash_password_with_salt(password.as_bytes(), &[0; 16]);
                 false
@@ -80,16 +78,16 @@ impl Passwords {
     async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Crowded> {
-        let place = self.places.clone().try_acquire_owned().map_err(|_| Crowded)?;
-        let turn = self.turns.clone().acquire_owned().await.map_err(|_| Crowded)?;
+    ) -> Result<T, Overloaded> {
+        let place = self.queue_slots.clone().try_acquire_owned().map_err(|_| Overloaded)?;
+        let turn = self.running.clone().acquire_owned().await.map_err(|_| Overloaded)?;
         // Hold the permits until the work ends, even if the caller is cancelled.
         let done = tokio::task::spawn_blocking(move || {
             let _held = (place, turn);
-            yield_to_others();
+            lower_thread_priority();
             work()
         });
-        done.await.map_err(|_| Crowded)
+        done.await.map_err(|_| Overloaded)
     }
 }
 
@@ -100,10 +98,10 @@ fn argon2() -> Argon2<'static> {
 
 /// Gives this thread the lowest CPU priority, so that the agent stays responsive. The priority is
 /// not restored: other work on blocking threads is I/O-bound.
-fn yield_to_others() {
-    const LEAST: i32 = 19;
+fn lower_thread_priority() {
+    const NICE_MAX: i32 = 19;
     // On failure, the agent is only slower during a sign-in.
-    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), LEAST);
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE_MAX);
 }
 
 #[cfg(test)]
@@ -111,8 +109,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_password_has_its_hash_and_no_other_has() {
-        let passwords = Passwords::new();
+    async fn hash_verifies_only_its_own_password() {
+        let passwords = PasswordHashPool::new();
         let hash = passwords.hash("violet tram under cheese".into()).await.unwrap();
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
         let verify = |password: &str, hash: Option<&String>| {
@@ -126,8 +124,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_crowd_is_turned_away_and_not_queued_without_end() {
-        let passwords = Passwords::new();
+    async fn requests_beyond_the_queue_limit_are_rejected() {
+        let passwords = PasswordHashPool::new();
         let all = (0..WAITING_MAX + 8).map(|_| passwords.verify("x".into(), None));
         let all = futures_util::future::join_all(all).await;
         assert_eq!(all.iter().filter(|one| one.is_err()).count(), 8);

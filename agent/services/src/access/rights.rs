@@ -15,7 +15,7 @@ use peerage_node::node::Node;
 
 /// Upper bound on the time in which a file can be rewritten without a new ctime. The kernel's file
 /// timestamp clock ticks every few milliseconds.
-const TICK: Duration = Duration::from_secs(1);
+const CTIME_GRANULARITY: Duration = Duration::from_secs(1);
 
 /// The source of this agent's access policy. Cheap to clone; clones share state.
 #[derive(Clone)]
@@ -33,19 +33,19 @@ struct HostUsers {
     /// Path of the group(5) file.
     groups: PathBuf,
     agent_uid: u32,
-    known: Mutex<Option<Known>>,
+    cache: Mutex<Option<CachedGroupFile>>,
 }
 
 /// The result of one read of the group file.
 #[derive(Debug)]
-struct Known {
+struct CachedGroupFile {
     host: Arc<Host>,
-    file: Option<Version>,
+    file: Option<FileVersion>,
 }
 
 /// The inode metadata that identifies a version of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Version {
+struct FileVersion {
     inode: u64,
     bytes: u64,
     changed: (i64, i64),
@@ -60,7 +60,7 @@ impl Rights {
 
     /// Returns the current policy.
     pub fn policy(&self) -> Policy {
-        self.policy_with(self.users.now())
+        self.policy_with(self.users.current())
     }
 
     /// Returns the current policy for deciding about one caller. Checks the group file only if it
@@ -68,7 +68,7 @@ impl Rights {
     pub fn policy_for(&self, caller: &Caller) -> Policy {
         match caller {
             Caller::Process(process) if process.uid != 0 => self.policy(),
-            _ => self.policy_with(self.users.last()),
+            _ => self.policy_with(self.users.cached()),
         }
     }
 
@@ -84,37 +84,37 @@ impl Rights {
 impl HostUsers {
     fn new(group: String, groups: PathBuf) -> Self {
         let agent_uid = rustix::process::geteuid().as_raw();
-        Self { group, groups, agent_uid, known: Mutex::default() }
+        Self { group, groups, agent_uid, cache: Mutex::default() }
     }
 
     /// Returns the current group membership, and rereads the file if it has changed.
-    fn now(&self) -> Arc<Host> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let file = Version::of(&self.groups).ok();
+    fn current(&self) -> Arc<Host> {
+        let mut known = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = FileVersion::of(&self.groups).ok();
         match &*known {
             Some(known) if known.file.is_some() && known.file == file => known.host.clone(),
             _ => {
                 let host = Arc::new(self.read());
                 // If the file changed just now, its next change may not alter the ctime, so this
                 // version is not cached.
-                let file = file.filter(Version::is_settled);
-                *known = Some(Known { host: host.clone(), file });
+                let file = file.filter(FileVersion::is_settled);
+                *known = Some(CachedGroupFile { host: host.clone(), file });
                 host
             }
         }
     }
 
     /// Returns the group membership as of the last read.
-    fn last(&self) -> Arc<Host> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+    fn cached(&self) -> Arc<Host> {
+        let known = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let host = known.as_ref().map(|known| known.host.clone());
         drop(known);
-        host.unwrap_or_else(|| self.now())
+        host.unwrap_or_else(|| self.current())
     }
 
     fn read(&self) -> Host {
         let text = fs::read_to_string(&self.groups).unwrap_or_default();
-        let listed = Group::find(&text, &self.group);
+        let listed = GroupEntry::find(&text, &self.group);
         Host {
             agent_uid: self.agent_uid,
             group: self.group.clone(),
@@ -124,7 +124,7 @@ impl HostUsers {
     }
 }
 
-impl Version {
+impl FileVersion {
     fn of(path: &Path) -> io::Result<Self> {
         let found = fs::metadata(path)?;
         let changed = (found.ctime(), found.ctime_nsec());
@@ -135,18 +135,18 @@ impl Version {
     fn is_settled(&self) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let changed = Duration::from_secs(u64::try_from(self.changed.0).unwrap_or(0));
-        now > changed + 2 * TICK
+        now > changed + 2 * CTIME_GRANULARITY
     }
 }
 
 /// A line of group(5).
 #[derive(Debug, PartialEq, Eq)]
-struct Group {
+struct GroupEntry {
     id: u32,
     members: Vec<String>,
 }
 
-impl Group {
+impl GroupEntry {
     fn find(text: &str, name: &str) -> Option<Self> {
         text.lines().find_map(|line| {
             let mut fields = line.split(':');
@@ -165,40 +165,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_found_in_the_hosts_file() {
+    fn group_is_parsed_from_the_group_file() {
         let group = "root:x:0:\npeerage:x:990:alice,bob\nempty:x:7:\nodd:x:many:\n";
-        let peerage = Group { id: 990, members: vec!["alice".into(), "bob".into()] };
-        assert_eq!(Group::find(group, "peerage"), Some(peerage));
-        assert_eq!(Group::find(group, "empty"), Some(Group { id: 7, members: vec![] }));
-        assert_eq!(Group::find(group, "odd"), None);
-        assert_eq!(Group::find(group, "peer"), None);
+        let peerage = GroupEntry { id: 990, members: vec!["alice".into(), "bob".into()] };
+        assert_eq!(GroupEntry::find(group, "peerage"), Some(peerage));
+        assert_eq!(GroupEntry::find(group, "empty"), Some(GroupEntry { id: 7, members: vec![] }));
+        assert_eq!(GroupEntry::find(group, "odd"), None);
+        assert_eq!(GroupEntry::find(group, "peer"), None);
     }
 
     #[test]
-    fn the_group_is_that_of_the_file_as_it_is_now() {
+    fn group_follows_rapid_changes_of_the_file() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("group");
         let users = HostUsers::new("peerage".into(), file.clone());
-        assert_eq!(users.now().group_id, None, "there is no file");
+        assert_eq!(users.current().group_id, None, "there is no file");
         // The contents have the same length and are written within one tick of the file timestamp
         // clock.
         for id in [990, 991, 992] {
             fs::write(&file, format!("peerage:x:{id}:alice\n")).unwrap();
-            assert_eq!(users.now().group_id, Some(id));
+            assert_eq!(users.current().group_id, Some(id));
         }
         fs::remove_file(&file).unwrap();
-        assert_eq!(users.now().group_id, None);
+        assert_eq!(users.current().group_id, None);
     }
 
     #[test]
-    fn a_file_that_has_settled_is_read_once() {
+    fn only_files_with_an_old_ctime_are_cacheable() {
         let version = |seconds: u64| {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
             let changed = i64::try_from(now.as_secs() - seconds).unwrap();
-            Version { inode: 1, bytes: 1, changed: (changed, 0) }
+            FileVersion { inode: 1, bytes: 1, changed: (changed, 0) }
         };
         assert!(!version(0).is_settled() && version(60).is_settled());
-        let ahead = Version { changed: (i64::MAX, 0), ..version(0) };
+        let ahead = FileVersion { changed: (i64::MAX, 0), ..version(0) };
         assert!(!ahead.is_settled());
     }
 }

@@ -17,7 +17,7 @@ const BROWSER_CHARS_MAX: usize = 200;
 
 /// The client that sent a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Visitor {
+pub struct ClientInfo {
     /// The client's IP address.
     pub address: IpAddr,
     /// The User-Agent header.
@@ -26,31 +26,37 @@ pub struct Visitor {
 
 /// The tracked state of a session.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct SessionRecord {
     /// The most recently presented ticket.
     pub ticket: Ticket,
     /// The name of the session's user.
     pub name: String,
     /// The client that last used the session.
-    pub from: Visitor,
+    pub from: ClientInfo,
     /// Time of the last use, in Unix milliseconds.
     pub used_ms: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    seen: BTreeMap<SessionId, Seen>,
+    seen: BTreeMap<SessionId, SessionRecord>,
     /// The sessions most recently ended on this node.
     ended: VecDeque<SessionId>,
 }
 
 impl Sessions {
     /// Records a use of a session.
-    pub(super) fn note(&mut self, ticket: &Ticket, name: &str, from: &Visitor, now_ms: u64) {
+    pub(super) fn record_use(
+        &mut self,
+        ticket: &Ticket,
+        name: &str,
+        from: &ClientInfo,
+        now_ms: u64,
+    ) {
         if let Some(seen) = self.seen.get_mut(&ticket.session) {
             seen.used_ms = now_ms;
             if seen.from != *from {
-                seen.from = cut(from);
+                seen.from = truncated(from);
             }
             if seen.ticket.times != ticket.times {
                 seen.ticket = ticket.clone();
@@ -61,32 +67,36 @@ impl Sessions {
             self.seen.retain(|_, seen| now_ms < seen.ticket.times.idle_ms());
         }
         if self.seen.len() >= SESSIONS_MAX {
-            self.forget_one();
+            self.evict_one();
         }
         let (ticket, name) = (ticket.clone(), name.to_owned());
-        self.seen.insert(ticket.session, Seen { ticket, name, from: cut(from), used_ms: now_ms });
+        self.seen.insert(
+            ticket.session,
+            SessionRecord { ticket, name, from: truncated(from), used_ms: now_ms },
+        );
     }
 
     /// Evicts the least recently used session of the user with the most sessions, so that repeated
     /// sign-ins cannot end other users' sessions.
-    fn forget_one(&mut self) {
-        let mut counts: HashMap<Holder<'_>, usize> = HashMap::new();
-        self.seen.values().for_each(|seen| *counts.entry(holder(&seen.ticket)).or_default() += 1);
-        let order =
-            |seen: &Seen| (Reverse(counts.get(&holder(&seen.ticket)).copied()), seen.used_ms);
+    fn evict_one(&mut self) {
+        let mut counts: HashMap<SessionPrincipal<'_>, usize> = HashMap::new();
+        self.seen.values().for_each(|seen| *counts.entry(owner(&seen.ticket)).or_default() += 1);
+        let order = |seen: &SessionRecord| {
+            (Reverse(counts.get(&owner(&seen.ticket)).copied()), seen.used_ms)
+        };
         let last = self.seen.iter().min_by_key(|(_, seen)| order(seen)).map(|(id, _)| *id);
         last.map(|id| self.seen.remove(&id));
     }
 
     /// Returns whether the session is tracked.
-    pub(super) fn knows(&self, session: &SessionId) -> bool {
+    pub(super) fn contains(&self, session: &SessionId) -> bool {
         self.seen.contains_key(session)
     }
 
     /// Returns the sessions that have not expired, most recently used first.
-    pub(super) fn open(&self, now_ms: u64) -> Vec<Seen> {
-        let is_open = |seen: &&Seen| now_ms < seen.ticket.times.idle_ms();
-        let mut open: Vec<Seen> = self.seen.values().filter(is_open).cloned().collect();
+    pub(super) fn active(&self, now_ms: u64) -> Vec<SessionRecord> {
+        let is_open = |seen: &&SessionRecord| now_ms < seen.ticket.times.idle_ms();
+        let mut open: Vec<SessionRecord> = self.seen.values().filter(is_open).cloned().collect();
         open.sort_by_key(|seen| Reverse(seen.used_ms));
         open
     }
@@ -106,20 +116,20 @@ impl Sessions {
 
 /// The owner of a session: a cluster user or a local user.
 #[derive(PartialEq, Eq, Hash)]
-enum Holder<'t> {
+enum SessionPrincipal<'t> {
     User(&'t UserId),
     Local(u32),
 }
 
-fn holder(ticket: &Ticket) -> Holder<'_> {
+fn owner(ticket: &Ticket) -> SessionPrincipal<'_> {
     match &ticket.bearer {
-        Bearer::User { id, .. } => Holder::User(id),
-        Bearer::Local { uid, .. } => Holder::Local(*uid),
+        Bearer::User { id, .. } => SessionPrincipal::User(id),
+        Bearer::Local { uid, .. } => SessionPrincipal::Local(*uid),
     }
 }
 
-fn cut(from: &Visitor) -> Visitor {
+fn truncated(from: &ClientInfo) -> ClientInfo {
     let browser = from.browser.as_ref();
     let browser = browser.map(|name| name.chars().take(BROWSER_CHARS_MAX).collect());
-    Visitor { address: from.address, browser }
+    ClientInfo { address: from.address, browser }
 }

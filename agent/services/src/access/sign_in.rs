@@ -3,31 +3,31 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use peerage_base::repeats::Lines;
-use peerage_cluster::door::Source;
+use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_cluster::preauth::Source;
 use peerage_crdt::Actor;
 use peerage_model::access::{
-    Account, ApiToken, Attempts, Bearer, Caller, Process, Proof, Subject, Ticket, TicketError,
-    Times, Token, TokenError, TooMany, User, is_recovery_code,
+    Account, ApiToken, Attempts, AuthMethod, Bearer, Caller, Process, Subject, Ticket, TicketError,
+    Times, Token, TokenError, TooManyAttempts, User, is_recovery_code,
 };
-use peerage_node::feed::Happening;
+use peerage_node::feed::FeedEvent;
 use peerage_node::node::Node;
 use peerage_types::id::{DataCenterId, SessionId, TokenId};
 use tracing::debug;
 
-use super::codes::{self, Untaken};
 use super::host_user::HostUser;
-use super::links::Links;
-use super::passwords::{Crowded, Passwords};
+use super::login_links::LoginLinks;
+use super::passwords::{Overloaded, PasswordHashPool};
 use super::rights::Rights;
-use super::sessions::{Seen, Sessions, Visitor};
+use super::sessions::{ClientInfo, SessionRecord, Sessions};
+use super::totp::{self, TotpError};
 
 /// Maximum number of tokens tracked to deduplicate writes of their last-use time.
 const USES_MAX: usize = 1024;
 
 /// An authentication failure. The message is shown to the caller.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotSignedIn {
+pub enum SignInError {
     /// The name, password or code is wrong. The error does not reveal which.
     #[error("the name or the password is wrong, or the code, if this user has an app for codes")]
     Wrong,
@@ -39,10 +39,10 @@ pub enum NotSignedIn {
     NoLink,
     /// There were too many attempts.
     #[error(transparent)]
-    TooMany(#[from] TooMany),
+    TooMany(#[from] TooManyAttempts),
     /// Too many sign-ins are in progress.
     #[error(transparent)]
-    Crowded(#[from] Crowded),
+    Crowded(#[from] Overloaded),
     /// The token is malformed or incomplete.
     #[error(transparent)]
     Token(#[from] TokenError),
@@ -56,7 +56,7 @@ pub enum NotSignedIn {
 
 /// A newly issued session ticket. Does not implement `Debug`, because the ticket is a credential.
 #[derive(Clone)]
-pub struct SignedIn {
+pub struct IssuedTicket {
     /// The encoded ticket that the browser presents from now on.
     pub ticket: String,
     /// Absolute expiry of the session, in Unix milliseconds.
@@ -65,42 +65,42 @@ pub struct SignedIn {
 
 /// A caller authenticated by a ticket.
 #[derive(Clone)]
-pub struct Recognised {
+pub struct TicketCaller {
     /// The caller.
     pub caller: Caller,
     /// A replacement ticket, if the presented one was due for renewal.
-    pub renewed: Option<SignedIn>,
+    pub renewed: Option<IssuedTicket>,
 }
 
 /// Authenticates callers. Cheap to clone; clones share state.
 #[derive(Clone)]
-pub struct SignIn(Arc<Desk>);
+pub struct SignIn(Arc<SignInState>);
 
-struct Desk {
+struct SignInState {
     node: Arc<Node>,
     rights: Rights,
-    passwords: Passwords,
+    passwords: PasswordHashPool,
     attempts: Mutex<Attempts>,
-    links: Mutex<Links>,
+    links: Mutex<LoginLinks>,
     sessions: Mutex<Sessions>,
     /// The hour for which each token's use has already been submitted for recording.
     uses: Mutex<BTreeMap<TokenId, u64>>,
     /// Throttles failed sign-in events, by user name and source network.
-    failures: Lines<(String, Option<Source>)>,
+    failures: KeyedLogThrottle<(String, Option<Source>)>,
 }
 
 impl SignIn {
     /// Creates the authenticator for `node`.
     pub fn new(node: Arc<Node>, rights: Rights) -> Self {
-        Self(Arc::new(Desk {
+        Self(Arc::new(SignInState {
             node,
             rights,
-            passwords: Passwords::new(),
+            passwords: PasswordHashPool::new(),
             attempts: Mutex::default(),
             links: Mutex::default(),
             sessions: Mutex::default(),
             uses: Mutex::default(),
-            failures: Lines::new(),
+            failures: KeyedLogThrottle::new(),
         }))
     }
 
@@ -112,28 +112,27 @@ impl SignIn {
     /// Signs a user in by password, and by TOTP code if the user has one configured.
     ///
     /// # Errors
-    /// [`NotSignedIn`].
+    /// [`SignInError`].
     pub async fn by_password(
         &self,
         name: &str,
         password: String,
         code: Option<&str>,
-        from: &Visitor,
-    ) -> Result<SignedIn, NotSignedIn> {
-        let desk = &self.0;
-        let (now, source) = (desk.node.now(), Source::from(from.address));
-        let attempt = lock(&desk.attempts).begin(name, source, now.mono)?;
-        let policy = desk.rights.policy();
+        from: &ClientInfo,
+    ) -> Result<IssuedTicket, SignInError> {
+        let state = &self.0;
+        let (now, source) = (state.node.now(), Source::from(from.address));
+        let attempt = lock(&state.attempts).begin(name, source, now.mono)?;
+        let policy = state.rights.policy();
         let account = policy.access.account_of(name);
         let hash = account.as_ref().and_then(|account| account.password.clone());
-        let is_right = desk.passwords.verify(password, hash).await;
+        let is_right = state.passwords.verify(password, hash).await;
         // If a code is also required, a correct password alone does not refund the attempt, because
         // that would reveal it to someone guessing passwords.
         let needs_code = account.as_ref().is_some_and(|account| account.codes.is_some());
         let mut attempt = Some(attempt);
-        let mut give_back = || {
-            attempt.take().into_iter().for_each(|attempt| lock(&desk.attempts).give_back(attempt))
-        };
+        let mut give_back =
+            || attempt.take().into_iter().for_each(|attempt| lock(&state.attempts).refund(attempt));
         if is_right.is_err() || is_right == Ok(true) && !needs_code {
             give_back();
         }
@@ -147,12 +146,12 @@ impl SignIn {
                 }
                 false => format!("somebody at {} tried a wrong password", from.address),
             };
-            self.tell_failure(account, Some(source), &why);
-            return Err(NotSignedIn::Wrong);
+            self.report_failure(account, Some(source), &why);
+            return Err(SignInError::Wrong);
         };
         if let Err(why) = account.check(now.wall_ms) {
-            self.tell_failure(Some(account), Some(source), &why);
-            return Err(NotSignedIn::Barred(why));
+            self.report_failure(Some(account), Some(source), &why);
+            return Err(SignInError::Barred(why));
         }
         let mut by = "a password".to_owned();
         if account.codes.is_some() {
@@ -161,36 +160,36 @@ impl SignIn {
             give_back();
         }
         let bearer = Bearer::User { id: account.id, generation: account.generation.clone() };
-        Ok(self.begin(bearer, &account.name.shown, &by, from))
+        Ok(self.begin_session(bearer, &account.name.shown, &by, from))
     }
 
     /// Consumes the code of a user who has given the correct password, and returns a description of
     /// the code. The user must have TOTP enabled.
     ///
     /// # Errors
-    /// [`NotSignedIn::Wrong`], [`NotSignedIn::TooMany`] or [`NotSignedIn::Barred`].
+    /// [`SignInError::Wrong`], [`SignInError::TooMany`] or [`SignInError::Barred`].
     pub async fn check_code(
         &self,
         account: &Account,
         code: &str,
         source: Option<Source>,
-    ) -> Result<String, NotSignedIn> {
-        let desk = &self.0;
+    ) -> Result<String, SignInError> {
+        let state = &self.0;
         let attempt = match is_recovery_code(code) {
             true => None,
-            false => Some(lock(&desk.attempts).begin_code(account.id, desk.node.now().mono)?),
+            false => Some(lock(&state.attempts).begin_code(account.id, state.node.now().mono)?),
         };
-        let taken = codes::take(&desk.node, account, code).await;
-        if !matches!(taken, Err(Untaken::Wrong(_))) {
-            attempt.into_iter().for_each(|attempt| lock(&desk.attempts).give_back(attempt));
+        let taken = totp::consume(&state.node, account, code).await;
+        if !matches!(taken, Err(TotpError::Rejected(_))) {
+            attempt.into_iter().for_each(|attempt| lock(&state.attempts).refund(attempt));
         }
         taken.map_err(|why| match why {
-            Untaken::Wrong(why) => {
+            TotpError::Rejected(why) => {
                 let why = format!("the password was right, and {why}");
-                self.tell_failure(Some(account), source, &why);
-                NotSignedIn::Wrong
+                self.report_failure(Some(account), source, &why);
+                SignInError::Wrong
             }
-            Untaken::Unable(why) => NotSignedIn::Barred(why),
+            TotpError::Unavailable(why) => SignInError::Barred(why),
         })
     }
 
@@ -202,31 +201,37 @@ impl SignIn {
         let Caller::Process(process @ Process { session: None, .. }) = caller else {
             return None;
         };
-        let secret = lock(&self.0.links).make(process.clone(), self.0.node.now().mono);
-        Some((secret, policy.now_ms + super::LINK_LASTS.as_millis() as u64))
+        let secret = lock(&self.0.links).create(process.clone(), self.0.node.now().mono);
+        Some((secret, policy.now_ms + super::LINK_LIFETIME.as_millis() as u64))
     }
 
     /// Signs in as the user who requested the link.
     ///
     /// # Errors
-    /// [`NotSignedIn`].
-    pub fn by_link(&self, secret: &str, from: &Visitor) -> Result<SignedIn, NotSignedIn> {
+    /// [`SignInError`].
+    pub fn by_link(&self, secret: &str, from: &ClientInfo) -> Result<IssuedTicket, SignInError> {
         // A 192-bit secret cannot be guessed, so attempts are not rate limited.
         let now = self.0.node.now().mono;
-        let process = lock(&self.0.links).take(secret, now).ok_or(NotSignedIn::NoLink)?;
+        let process = lock(&self.0.links).redeem(secret, now).ok_or(SignInError::NoLink)?;
         let name = process.to_string();
         let bearer = Bearer::Local { uid: process.uid, name: process.user };
-        Ok(self.begin(bearer, &name, "a sign-in link", from))
+        Ok(self.begin_session(bearer, &name, "a sign-in link", from))
     }
 
     /// Begins a session.
-    fn begin(&self, bearer: Bearer, name: &str, by: &str, from: &Visitor) -> SignedIn {
+    fn begin_session(
+        &self,
+        bearer: Bearer,
+        name: &str,
+        by: &str,
+        from: &ClientInfo,
+    ) -> IssuedTicket {
         let now_ms = self.0.node.now().wall_ms;
         let session = SessionId(rand::random());
         let ticket = Ticket::new(self.0.node.id(), self.datacenter(), session, bearer, now_ms);
-        lock(&self.0.sessions).note(&ticket, name, from, now_ms);
-        self.tell("signed-in", format!("{name} signed in by {by} from {}", from.address));
-        self.signed(&ticket)
+        lock(&self.0.sessions).record_use(&ticket, name, from, now_ms);
+        self.emit_event("signed-in", format!("{name} signed in by {by} from {}", from.address));
+        self.issue_ticket(&ticket)
     }
 
     /// Authenticates a caller by session ticket. `is_active` is true for a user action, and false
@@ -237,9 +242,9 @@ impl SignIn {
     pub fn by_ticket(
         &self,
         text: &str,
-        from: &Visitor,
+        from: &ClientInfo,
         is_active: bool,
-    ) -> Result<Recognised, TicketError> {
+    ) -> Result<TicketCaller, TicketError> {
         let ticket = Ticket::read(text)?;
         let policy = self.0.rights.policy();
         let mut caller = ticket.caller(&policy, self.datacenter())?;
@@ -254,7 +259,7 @@ impl SignIn {
             // No replicated record can end a local user's session, so it is valid only while it is
             // tracked here.
             let is_local = matches!(ticket.bearer, Bearer::Local { .. });
-            if is_local && !sessions.knows(&ticket.session) {
+            if is_local && !sessions.contains(&ticket.session) {
                 return Err(TicketError::Forgotten);
             }
         }
@@ -262,54 +267,54 @@ impl SignIn {
         let renewed = renewed.filter(|_| is_active);
         if is_active {
             let shown = renewed.as_ref().unwrap_or(&ticket);
-            lock(&self.0.sessions).note(shown, &caller.to_string(), from, policy.now_ms);
+            lock(&self.0.sessions).record_use(shown, &caller.to_string(), from, policy.now_ms);
         }
-        Ok(Recognised { caller, renewed: renewed.map(|ticket| self.signed(&ticket)) })
+        Ok(TicketCaller { caller, renewed: renewed.map(|ticket| self.issue_ticket(&ticket)) })
     }
 
     /// Reissues a local user's ticket so that the session survives the node leaving its cluster.
     /// `ticket` must have been valid just before. Returns `None` for a cluster user, who no longer
     /// exists here.
-    pub fn after_leaving(&self, ticket: &str) -> Option<SignedIn> {
+    pub fn reissue_after_leaving(&self, ticket: &str) -> Option<IssuedTicket> {
         let ticket = Ticket::read(ticket).ok()?;
-        let desk = &self.0;
+        let state = &self.0;
         let is_of_host =
-            matches!(ticket.bearer, Bearer::Local { .. }) && ticket.signer == desk.node.id();
+            matches!(ticket.bearer, Bearer::Local { .. }) && ticket.signer == state.node.id();
         let is_open = {
-            let sessions = lock(&desk.sessions);
-            sessions.knows(&ticket.session) && !sessions.has_ended(&ticket.session)
+            let sessions = lock(&state.sessions);
+            sessions.contains(&ticket.session) && !sessions.has_ended(&ticket.session)
         };
         if !is_of_host || !is_open || self.datacenter().is_some() {
             return None;
         }
-        let times = Times { made_ms: desk.node.now().wall_ms, ..ticket.times };
-        Some(self.signed(&Ticket { datacenter: None, times, ..ticket }))
+        let times = Times { made_ms: state.node.now().wall_ms, ..ticket.times };
+        Some(self.issue_ticket(&Ticket { datacenter: None, times, ..ticket }))
     }
 
     /// Authenticates a caller by API token and records its use.
     ///
     /// # Errors
-    /// [`NotSignedIn`].
-    pub fn by_token(&self, text: &str) -> Result<Caller, NotSignedIn> {
+    /// [`SignInError`].
+    pub fn by_token(&self, text: &str) -> Result<Caller, SignInError> {
         let shown = ApiToken::read(text)?;
         let policy = self.0.rights.policy();
         let token = policy.access.token(&shown.id).filter(|token| {
             let (one, other) = (token.hash.as_bytes(), shown.hash());
             // Both values are hashes, so comparison timing reveals nothing about the secret.
-            one == other.as_bytes() && token.holds_at(policy.now_ms)
+            one == other.as_bytes() && token.is_valid_at(policy.now_ms)
         });
-        let token = token.ok_or(NotSignedIn::TokenGone)?;
-        if token.use_is_news(policy.now_ms) {
+        let token = token.ok_or(SignInError::TokenGone)?;
+        if token.should_record_use(policy.now_ms) {
             self.record_use(token.id, policy.now_ms);
         }
         let name = policy.access.name_of(&token.user);
-        Ok(Caller::User(User { id: token.user, name, by: Proof::Token(token.id) }))
+        Ok(Caller::User(User { id: token.user, name, by: AuthMethod::Token(token.id) }))
     }
 
     /// Records that a token was used, at most once per hour.
     fn record_use(&self, token: TokenId, now_ms: u64) {
-        let edit = Token::using(now_ms);
-        let hour = now_ms / peerage_model::access::USE_TOLD_EVERY_MS;
+        let edit = Token::record_use_edit(now_ms);
+        let hour = now_ms / peerage_model::access::LAST_USED_INTERVAL_MS;
         {
             let mut uses = lock(&self.0.uses);
             if uses.insert(token, hour) == Some(hour) {
@@ -334,7 +339,7 @@ impl SignIn {
     ///
     /// # Errors
     /// [`Crowded`].
-    pub async fn hash(&self, password: String) -> Result<String, Crowded> {
+    pub async fn hash(&self, password: String) -> Result<String, Overloaded> {
         self.0.passwords.hash(password).await
     }
 
@@ -342,30 +347,34 @@ impl SignIn {
     /// enough to take over the account.
     ///
     /// # Errors
-    /// [`NotSignedIn::Wrong`], [`NotSignedIn::TooMany`] or [`NotSignedIn::Crowded`].
-    pub async fn confirm(&self, account: &Account, password: String) -> Result<(), NotSignedIn> {
-        let desk = &self.0;
-        let attempt = lock(&desk.attempts).begin_own(account.id, desk.node.now().mono)?;
-        let is_right = desk.passwords.verify(password, account.password.clone()).await;
+    /// [`SignInError::Wrong`], [`SignInError::TooMany`] or [`SignInError::Crowded`].
+    pub async fn confirm_password(
+        &self,
+        account: &Account,
+        password: String,
+    ) -> Result<(), SignInError> {
+        let state = &self.0;
+        let attempt = lock(&state.attempts).begin_reauth(account.id, state.node.now().mono)?;
+        let is_right = state.passwords.verify(password, account.password.clone()).await;
         if is_right != Ok(false) {
-            lock(&desk.attempts).give_back(attempt);
-            return is_right.map(|_| ()).map_err(NotSignedIn::from);
+            lock(&state.attempts).refund(attempt);
+            return is_right.map(|_| ()).map_err(SignInError::from);
         }
         let why = "somebody tried a wrong password in an open session of this user";
-        self.tell_failure(Some(account), None, why);
-        Err(NotSignedIn::Wrong)
+        self.report_failure(Some(account), None, why);
+        Err(SignInError::Wrong)
     }
 
     /// Returns the active sessions that this node has seen, most recently used first.
-    pub fn sessions(&self) -> Vec<Seen> {
+    pub fn sessions(&self) -> Vec<SessionRecord> {
         let policy = self.0.rights.policy();
-        let mut sessions = lock(&self.0.sessions).open(policy.now_ms);
+        let mut sessions = lock(&self.0.sessions).active(policy.now_ms);
         sessions.retain(|seen| seen.ticket.caller(&policy, self.datacenter()).is_ok());
         sessions
     }
 
     /// Ends a session on this node. On other nodes it is ended by a replicated record.
-    pub fn end(&self, session: SessionId) {
+    pub fn end_session(&self, session: SessionId) {
         lock(&self.0.sessions).end(session);
     }
 
@@ -373,23 +382,23 @@ impl SignIn {
         self.0.node.membership().map(|membership| membership.datacenter)
     }
 
-    fn signed(&self, ticket: &Ticket) -> SignedIn {
-        SignedIn { ticket: ticket.signed(self.0.node.key()), ends_ms: ticket.times.ends_ms() }
+    fn issue_ticket(&self, ticket: &Ticket) -> IssuedTicket {
+        IssuedTicket { ticket: ticket.signed(self.0.node.key()), ends_ms: ticket.times.ends_ms() }
     }
 
     /// Emits an event for a failed sign-in: the first one immediately, repeats as a count. An
     /// unknown name is not included, because people type passwords into the name field.
-    fn tell_failure(&self, account: Option<&Account>, source: Option<Source>, why: &str) {
+    fn report_failure(&self, account: Option<&Account>, source: Option<Source>, why: &str) {
         let name = account.map_or("an unknown name", |account| &account.name.shown);
-        if let Some(repeated) = self.0.failures.come((name.to_owned(), source)) {
-            self.tell("sign-in-failed", format!("{name} did not sign in: {why}{repeated}"));
+        if let Some(repeated) = self.0.failures.record((name.to_owned(), source)) {
+            self.emit_event("sign-in-failed", format!("{name} did not sign in: {why}{repeated}"));
         }
     }
 
-    fn tell(&self, kind: &'static str, message: String) {
+    fn emit_event(&self, kind: &'static str, message: String) {
         let node = &self.0.node;
-        let happening = Happening::here(kind, &node.name(), message);
-        node.happenings().tell(happening, node.now().wall_ms);
+        let event = FeedEvent::local(kind, &node.name(), message);
+        node.events().publish(event, node.now().wall_ms);
     }
 }
 

@@ -9,12 +9,12 @@ use super::{AccountKey, AcmeError, Client};
 
 /// External account binding (EAB) credentials, which tie a new ACME account to an existing account
 /// at the CA.
-pub struct Binding {
+pub struct ExternalAccountBinding {
     id: String,
     key: hmac::Key,
 }
 
-impl Binding {
+impl ExternalAccountBinding {
     /// Parses an EAB key in base64 or base64url.
     ///
     /// # Errors
@@ -33,11 +33,11 @@ impl Client {
     pub async fn register(
         &mut self,
         contact: &[String],
-        binding: Option<Binding>,
+        binding: Option<ExternalAccountBinding>,
     ) -> Result<String, AcmeError> {
         let url = self.directory.new_account.clone();
         let mut payload = json!({"termsOfServiceAgreed": true, "contact": mailto(contact)});
-        if let Some(Binding { id, key }) = binding {
+        if let Some(ExternalAccountBinding { id, key }) = binding {
             let header = json!({"alg": "HS256", "kid": id, "url": url});
             payload["externalAccountBinding"] =
                 jws(&header, &self.key.jwk(), |text| hmac::sign(&key, text));
@@ -49,7 +49,7 @@ impl Client {
     pub async fn find_account(&mut self) -> Result<Option<String>, AcmeError> {
         let url = self.directory.new_account.clone();
         match self.post(&url, &json!({"onlyReturnExisting": true})).await {
-            Err(error) if error.is("accountDoesNotExist") => Ok(None),
+            Err(error) if error.is_problem("accountDoesNotExist") => Ok(None),
             reply => reply?.location().map(Some),
         }
     }
@@ -63,7 +63,10 @@ impl Client {
     pub async fn deactivate(&mut self) -> Result<(), AcmeError> {
         match self.update(&json!({"status": "deactivated"})).await {
             // An earlier request succeeded, but its reply was lost.
-            Err(error) if error.is("unauthorized") && error.to_string().contains("deactivated") => {
+            Err(error)
+                if error.is_problem("unauthorized")
+                    && error.to_string().contains("deactivated") =>
+            {
                 Ok(())
             }
             outcome => outcome,

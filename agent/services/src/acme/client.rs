@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{AccountKey, AcmeError};
-use crate::outside::Session;
+use crate::egress::Session;
 
 /// Timeout for one response.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of attempts for a request whose nonce the CA rejects.
-const NONCES_MAX: usize = 20;
+const NONCE_ATTEMPTS_MAX: usize = 20;
 
 /// Upper bound for `Retry-After`. No known CA's rate limit takes longer to allow another order.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(48 * 3600);
@@ -64,7 +64,7 @@ pub struct Client {
 }
 
 /// A successful response.
-pub(super) struct Reply(pub(super) Response<Bytes>);
+pub(super) struct AcmeResponse(pub(super) Response<Bytes>);
 
 impl Client {
     /// Creates a client by fetching the directory at `url`.
@@ -77,11 +77,15 @@ impl Client {
 
     /// Sends a signed request. Retries if the nonce is rejected, and once if there is no response,
     /// because the CA may have just closed the connection.
-    pub(super) async fn post(&mut self, url: &str, payload: &Value) -> Result<Reply, AcmeError> {
+    pub(super) async fn post(
+        &mut self,
+        url: &str,
+        payload: &Value,
+    ) -> Result<AcmeResponse, AcmeError> {
         let mut was_unanswered = false;
-        for _ in 1..NONCES_MAX {
+        for _ in 1..NONCE_ATTEMPTS_MAX {
             match self.post_once(url, payload).await {
-                Err(error) if error.is("badNonce") => {}
+                Err(error) if error.is_problem("badNonce") => {}
                 Err(AcmeError::Unanswered(_)) if !was_unanswered => was_unanswered = true,
                 outcome => return outcome,
             }
@@ -89,7 +93,7 @@ impl Client {
         self.post_once(url, payload).await
     }
 
-    async fn post_once(&mut self, url: &str, payload: &Value) -> Result<Reply, AcmeError> {
+    async fn post_once(&mut self, url: &str, payload: &Value) -> Result<AcmeResponse, AcmeError> {
         if self.nonce.is_none() {
             self.send("HEAD", &self.directory.new_nonce.clone(), None).await?;
         }
@@ -103,7 +107,7 @@ impl Client {
         method: &str,
         url: &str,
         body: Option<Value>,
-    ) -> Result<Reply, AcmeError> {
+    ) -> Result<AcmeResponse, AcmeError> {
         let media_type = |_| ("content-type".to_owned(), "application/jose+json".to_owned());
         let request = WebRequest {
             method: method.to_owned(),
@@ -113,9 +117,10 @@ impl Client {
             is_compressed: false,
             is_verified: true,
         };
-        let answer = timeout(ANSWER_MAX, self.session.send(&request)).await;
-        let answer = answer.unwrap_or_else(|_| Err(format!("it was silent for {ANSWER_MAX:?}")));
-        let reply = Reply(answer.map_err(AcmeError::Unanswered)?);
+        let answer = timeout(RESPONSE_TIMEOUT, self.session.send(&request)).await;
+        let answer =
+            answer.unwrap_or_else(|_| Err(format!("it was silent for {RESPONSE_TIMEOUT:?}")));
+        let reply = AcmeResponse(answer.map_err(AcmeError::Unanswered)?);
         self.nonce = reply.header("replay-nonce").map(str::to_owned).or(self.nonce.take());
         let (status, retry_after) = (reply.0.status(), reply.retry_after());
         match status.is_success() {
@@ -125,15 +130,15 @@ impl Client {
     }
 }
 
-impl Reply {
+impl AcmeResponse {
     /// Parses the body as JSON. The error does not quote the body, because the server may not be a
     /// CA.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, AcmeError> {
-        serde_json::from_slice(self.0.body()).map_err(|_| not_acme())
+        serde_json::from_slice(self.0.body()).map_err(|_| not_acme_error())
     }
 
     pub(super) fn location(&self) -> Result<String, AcmeError> {
-        self.header("location").map(str::to_owned).ok_or_else(not_acme)
+        self.header("location").map(str::to_owned).ok_or_else(not_acme_error)
     }
 
     pub(super) fn retry_after(&self) -> Option<Duration> {
@@ -148,6 +153,6 @@ impl Reply {
     }
 }
 
-pub(super) fn not_acme() -> AcmeError {
+pub(super) fn not_acme_error() -> AcmeError {
     AcmeError::Unanswered("what the server sent is not ACME; check the directory's URL".to_owned())
 }

@@ -7,10 +7,10 @@ use hyper::StatusCode;
 use serde::Deserialize;
 
 /// Prefix of ACME problem types.
-const PROBLEMS: &str = "urn:ietf:params:acme:error:";
+const PROBLEM_PREFIX: &str = "urn:ietf:params:acme:error:";
 
 /// Delay after a 429 response that has no `Retry-After`.
-const PAUSE_USUAL: Duration = Duration::from_secs(60);
+const DEFAULT_PAUSE: Duration = Duration::from_secs(60);
 
 /// An error from a request to a CA.
 #[derive(Debug, thiserror::Error)]
@@ -32,17 +32,17 @@ pub enum AcmeError {
 
 impl AcmeError {
     /// Returns whether this is the ACME problem with this name (RFC 8555, section 6.7).
-    pub fn is(&self, name: &str) -> bool {
+    pub fn is_problem(&self, name: &str) -> bool {
         matches!(self, Self::Refused { problem: Some(problem), .. } if problem.name() == name)
     }
 
     /// Returns whether the same request may succeed later.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Refused { status, problem: Some(_), .. } => {
                 status.is_server_error()
                     || *status == StatusCode::TOO_MANY_REQUESTS
-                    || self.is("badNonce")
+                    || self.is_problem("badNonce")
             }
             _ => true,
         }
@@ -52,7 +52,7 @@ impl AcmeError {
     pub fn pause(&self) -> Option<Duration> {
         let is_too_many =
             matches!(self, Self::Refused { status: StatusCode::TOO_MANY_REQUESTS, .. });
-        self.retry_after().filter(|_| self.is_passing()).or(is_too_many.then_some(PAUSE_USUAL))
+        self.retry_after().filter(|_| self.is_transient()).or(is_too_many.then_some(DEFAULT_PAUSE))
     }
 
     /// Returns the `Retry-After` delay.
@@ -81,14 +81,14 @@ pub struct Problem {
 
 impl Problem {
     fn name(&self) -> &str {
-        self.kind.trim_start_matches(PROBLEMS)
+        self.kind.trim_start_matches(PROBLEM_PREFIX)
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = format!("{:.1000} ({:.80})", self.detail, self.name());
-        f.write_str(&words.replace(char::is_control, " "))?;
+        let message = format!("{:.1000} ({:.80})", self.detail, self.name());
+        f.write_str(&message.replace(char::is_control, " "))?;
         self.subproblems.iter().take(4).try_for_each(|problem| write!(f, "; {problem}"))
     }
 }

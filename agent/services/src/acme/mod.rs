@@ -10,8 +10,8 @@ mod error;
 mod key;
 mod orders;
 
-pub use accounts::Binding;
+pub use accounts::ExternalAccountBinding;
 pub use client::{Client, Directory, Meta};
 pub use error::{AcmeError, Problem};
 pub use key::AccountKey;
-pub use orders::{Authorization, Offer, Order, Status};
+pub use orders::{Authorization, OfferedChallenge, Order, Status};

@@ -12,14 +12,14 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::{Instant, sleep};
 
-use super::client::not_acme;
+use super::client::not_acme_error;
 use super::{AcmeError, Client, Problem};
 
 /// Backoff between polls of an order, unless the CA specifies a longer delay.
 const POLL: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(3));
 
 /// Timeout for the CA to complete one step. A later attempt resumes the order.
-const WORK_MAX: Duration = Duration::from_secs(180);
+const PROCESSING_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Maximum number of authorizations in an order.
 const AUTHORIZATIONS_MAX: usize = 128;
@@ -65,7 +65,7 @@ pub struct Authorization {
     pub status: Status,
     /// The challenges that can satisfy it.
     #[serde(default)]
-    pub challenges: Vec<Offer>,
+    pub challenges: Vec<OfferedChallenge>,
     identifier: Value,
     #[serde(default)]
     wildcard: bool,
@@ -73,7 +73,7 @@ pub struct Authorization {
 
 /// A challenge that the CA offers.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Offer {
+pub struct OfferedChallenge {
     /// The challenge type, such as `http-01`.
     #[serde(rename = "type")]
     pub kind: String,
@@ -116,7 +116,7 @@ impl Client {
             payload["replaces"] = replaces.into();
         }
         let reply = match self.post(&url, &payload).await {
-            Err(error) if payload != plain && !error.is_passing() => {
+            Err(error) if payload != plain && !error.is_transient() => {
                 self.post(&url, &plain).await?
             }
             reply => reply?,
@@ -136,15 +136,17 @@ impl Client {
         mut order: Order,
         status: Status,
     ) -> Result<Order, AcmeError> {
-        let (begun, mut looks) = (Instant::now(), 0);
+        let (begun, mut polls) = (Instant::now(), 0);
         while order.status == status {
-            let wait =
-                POLL.wait(looks).max(order.retry_after.unwrap_or_default()).min(WORK_MAX / 3);
-            if begun.elapsed() + wait > WORK_MAX {
+            let wait = POLL
+                .wait(polls)
+                .max(order.retry_after.unwrap_or_default())
+                .min(PROCESSING_TIMEOUT / 3);
+            if begun.elapsed() + wait > PROCESSING_TIMEOUT {
                 return Err(AcmeError::Unanswered("it still works on the order".to_owned()));
             }
             sleep(wait).await;
-            (order, looks) = (self.order(&order.url).await?, looks + 1);
+            (order, polls) = (self.order(&order.url).await?, polls + 1);
         }
         Ok(order)
     }
@@ -159,13 +161,13 @@ impl Client {
     }
 
     /// Asks the CA to validate a challenge, unless that was already requested.
-    pub async fn accept(&mut self, offer: &Offer) -> Result<(), AcmeError> {
+    pub async fn accept(&mut self, offer: &OfferedChallenge) -> Result<(), AcmeError> {
         if offer.status != Status::Pending {
             return Ok(());
         }
         match self.post(&offer.url, &json!({})).await {
             // Some CAs return this for a repeated request. The order's status gives the outcome.
-            Err(error) if error.is("malformed") => Ok(()),
+            Err(error) if error.is_problem("malformed") => Ok(()),
             reply => reply.map(drop),
         }
     }
@@ -176,7 +178,7 @@ impl Client {
             Ok(reply) => {
                 Ok(Order { url: order.url, retry_after: reply.retry_after(), ..reply.json()? })
             }
-            Err(error) if error.is("orderNotReady") => self.order(&order.url).await,
+            Err(error) if error.is_problem("orderNotReady") => self.order(&order.url).await,
             Err(error) => Err(error),
         }
     }
@@ -184,7 +186,7 @@ impl Client {
     /// Downloads the PEM certificate chain of a valid order.
     pub async fn chain(&mut self, order: &Order) -> Result<String, AcmeError> {
         let reply =
-            self.post(order.certificate.as_ref().ok_or_else(not_acme)?, &Value::Null).await?;
+            self.post(order.certificate.as_ref().ok_or_else(not_acme_error)?, &Value::Null).await?;
         Ok(String::from_utf8_lossy(reply.0.body()).into_owned())
     }
 
@@ -192,22 +194,22 @@ impl Client {
     pub async fn revoke(&mut self, leaf: &[u8], reason: u8) -> Result<(), AcmeError> {
         let payload = json!({"certificate": BASE64URL_NOPAD.encode(leaf), "reason": reason});
         match self.post(&self.directory.revoke_cert.clone(), &payload).await {
-            Err(error) if error.is("alreadyRevoked") => Ok(()),
+            Err(error) if error.is_problem("alreadyRevoked") => Ok(()),
             reply => reply.map(drop),
         }
     }
 
     /// Fetches the CA's suggested renewal window, in Unix milliseconds, and the delay until the
     /// next check. Returns `None` if the CA provides none.
-    pub async fn window(
+    pub async fn renewal_window(
         &mut self,
         id: &str,
     ) -> Result<Option<(Range<u64>, Option<Duration>)>, AcmeError> {
         let Some(base) = &self.directory.renewal_info else { return Ok(None) };
         let reply = self.send("GET", &format!("{}/{id}", base.trim_end_matches('/')), None).await?;
-        let told: Value = reply.json()?;
+        let info: Value = reply.json()?;
         let moment = |name: &str| {
-            let time = OffsetDateTime::parse(told["suggestedWindow"][name].as_str()?, &Rfc3339);
+            let time = OffsetDateTime::parse(info["suggestedWindow"][name].as_str()?, &Rfc3339);
             u64::try_from(time.ok()?.unix_timestamp_nanos() / 1_000_000).ok()
         };
         let window = moment("start").zip(moment("end")).filter(|(start, end)| start < end);

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use peerage_crdt::{Path, Stamp};
-use peerage_model::hands::Followed;
+use peerage_model::helper::HostConfigKind;
 use peerage_model::metrics;
-use peerage_model::settings::typed;
+use peerage_model::settings::deserialize_document;
 use peerage_types::backoff::Backoff;
 use rand::RngExt;
 use serde::Deserialize;
@@ -16,13 +16,13 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::due::Due;
-use super::ground::Ground;
+use super::context::ApplyContext;
 use super::hook::Hook;
+use super::queue::DirtyPaths;
 use super::section;
-use super::sheet::Fields;
-use super::standing::{Description, Standing};
-use super::storage::{self, PROBE_EVERY, STORAGES, SWEEP};
+use super::snapshot::Fields;
+use super::status::{ConsumerDescription, ConsumerStatus};
+use super::storage::{self, PROBE_INTERVAL, STORAGES, SWEEP};
 use super::template::Template;
 
 /// Path prefix of hook documents.
@@ -30,14 +30,14 @@ pub(super) const HOOKS: &str = "hooks/";
 pub(super) const TEMPLATES: &str = "templates/";
 
 /// Backoff before a failed consumer is retried.
-const AGAIN: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// What a consumer does.
 #[derive(Debug)]
-enum Kind {
+enum ConsumerKind {
     Hook(Hook),
     Template(Template),
-    Section(Followed),
+    Section(HostConfigKind),
     /// Sets up one storage. Holds the error if the server has rejected the password.
     Storage(OnceLock<String>),
     /// Unmounts storages that were removed.
@@ -46,12 +46,12 @@ enum Kind {
     Metrics(metrics::Schedule),
 }
 
-impl Kind {
+impl ConsumerKind {
     /// Determines the kind of consumer from its path and fields.
     fn of(path: &Path, fields: &Fields) -> Result<Self, Arc<str>> {
         let value = || Value::Object(fields.clone().into_iter().collect());
         if let Some(followed) =
-            Followed::ALL.into_iter().find(|one| section::path_of(*one) == *path)
+            HostConfigKind::ALL.into_iter().find(|one| section::consumer_path(*one) == *path)
         {
             Ok(Self::Section(followed))
         } else if path.as_str() == SWEEP {
@@ -59,38 +59,46 @@ impl Kind {
         } else if path.begins_with(STORAGES) {
             Ok(Self::Storage(OnceLock::new()))
         } else if path.begins_with(metrics::SECTION) {
-            Ok(Self::Metrics(typed(path.as_str(), fields.clone())?))
+            Ok(Self::Metrics(deserialize_document(path.as_str(), fields.clone())?))
         } else if path.begins_with(HOOKS) {
-            Deserialize::deserialize(value()).map(Hook::new).map(Self::Hook).map_err(unfit)
+            Deserialize::deserialize(value())
+                .map(Hook::new)
+                .map(Self::Hook)
+                .map_err(invalid_document)
         } else {
-            Deserialize::deserialize(value()).map(Template::new).map(Self::Template).map_err(unfit)
+            Deserialize::deserialize(value())
+                .map(Template::new)
+                .map(Self::Template)
+                .map_err(invalid_document)
         }
     }
 
     /// Returns the interval at which the consumer runs even without a change.
     fn period(&self) -> Option<Duration> {
         match self {
-            Self::Storage(_) => Some(PROBE_EVERY),
+            Self::Storage(_) => Some(PROBE_INTERVAL),
             Self::Metrics(schedule) => Some(Duration::from_secs(schedule.interval)),
             _ => None,
         }
     }
 
-    async fn give(&self, me: &Path, ground: &Ground) -> Result<Standing, String> {
+    async fn apply(&self, me: &Path, context: &ApplyContext) -> Result<ConsumerStatus, String> {
         match self {
-            Self::Hook(hook) => hook.give(me, ground).await.map(Standing::Done),
-            Self::Template(template) => template.give(me, ground).await.map(Standing::Done),
-            Self::Section(followed) => section::give(*followed, me, ground).await,
-            Self::Storage(denied) => storage::mount(me, denied, ground).await,
-            Self::Sweep => storage::sweep(ground).await,
-            Self::Metrics(_) => ground.courier.report(me).await.map(|()| Standing::Done(None)),
+            Self::Hook(hook) => hook.apply(me, context).await.map(ConsumerStatus::Done),
+            Self::Template(template) => template.apply(me, context).await.map(ConsumerStatus::Done),
+            Self::Section(followed) => section::apply(*followed, me, context).await,
+            Self::Storage(denied) => storage::mount(me, denied, context).await,
+            Self::Sweep => storage::sweep(context).await,
+            Self::Metrics(_) => {
+                context.sender.send_metrics(me).await.map(|()| ConsumerStatus::Done(None))
+            }
         }
     }
 }
 
 /// The debounce settings of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pace {
+struct DebounceConfig {
     /// Time without changes that must pass before a run.
     quiet: Duration,
     /// Maximum delay of a run while changes continue.
@@ -103,131 +111,141 @@ struct Pace {
 #[derive(Debug)]
 pub(super) struct Consumer {
     path: Path,
-    pub(super) description: Description,
-    kind: Result<Kind, Arc<str>>,
-    pace: Pace,
+    pub(super) description: ConsumerDescription,
+    kind: Result<ConsumerKind, Arc<str>>,
+    debounce: DebounceConfig,
     /// Whether anything has changed since the last run.
     due: AtomicBool,
-    rung: Notify,
-    standing: Mutex<Standing>,
+    wakeup: Notify,
+    status: Mutex<ConsumerStatus>,
 }
 
 impl Consumer {
     /// Creates the consumer that a document describes. If the consumer that it replaces had failed,
     /// it keeps that status until its own first run.
-    pub(super) fn new(path: Path, description: Description, before: Option<Standing>) -> Self {
+    pub(super) fn new(
+        path: Path,
+        description: ConsumerDescription,
+        before: Option<ConsumerStatus>,
+    ) -> Self {
         let fields = &description.fields;
         let kind = match &description.refused {
             Some(why) => Err(why.as_str().into()),
-            None => Kind::of(&path, fields),
+            None => ConsumerKind::of(&path, fields),
         };
         // These run commands, so a burst of changes must be debounced.
-        let gathers = matches!(kind, Ok(Kind::Hook(_) | Kind::Template(_) | Kind::Section(_)));
+        let debounces = matches!(
+            kind,
+            Ok(ConsumerKind::Hook(_) | ConsumerKind::Template(_) | ConsumerKind::Section(_))
+        );
         let seconds =
             |name: &str| fields.get(name).and_then(Value::as_u64).map(Duration::from_secs);
-        let quiet = seconds("wait").unwrap_or(Duration::from_secs(gathers.into()));
-        let pace = Pace {
+        let quiet = seconds("wait").unwrap_or(Duration::from_secs(debounces.into()));
+        let pace = DebounceConfig {
             quiet,
             longest: seconds("wait-max").unwrap_or(Duration::from_secs(10)).max(quiet),
             splay: seconds("splay").unwrap_or_default(),
         };
-        let standing = match (&kind, before) {
-            (Err(why), _) => Standing::Failed(Arc::clone(why)),
-            (Ok(_), Some(Standing::Failed(why))) => Standing::Failed(why),
-            (Ok(_), _) => Standing::Due,
+        let status = match (&kind, before) {
+            (Err(why), _) => ConsumerStatus::Failed(Arc::clone(why)),
+            (Ok(_), Some(ConsumerStatus::Failed(why))) => ConsumerStatus::Failed(why),
+            (Ok(_), _) => ConsumerStatus::Pending,
         };
         let due = AtomicBool::new(true);
         Self {
             path,
             description,
             kind,
-            pace,
+            debounce: pace,
             due,
-            rung: Notify::new(),
-            standing: Mutex::new(standing),
+            wakeup: Notify::new(),
+            status: Mutex::new(status),
         }
     }
 
     /// Notifies the consumer of changed documents.
-    pub(super) fn tell(&self, changed: &Due) {
-        let concerns = changed.paths.iter().any(|path| self.heeds(path));
+    pub(super) fn on_change(&self, changed: &DirtyPaths) {
+        let concerns = changed.paths.iter().any(|path| self.watches(path));
         // An approval does not change the description, but may resolve a failure.
-        let retries =
-            changed.paths.contains(&self.path) && matches!(self.stands(), Standing::Failed(_));
+        let retries = changed.paths.contains(&self.path)
+            && matches!(self.status(), ConsumerStatus::Failed(_));
         if !concerns && !retries && !changed.all {
             return;
         }
         self.due.store(true, Relaxed);
-        let mut standing = self.standing();
-        if concerns && matches!(&*standing, Standing::Done(_)) {
-            *standing = Standing::Due;
+        let mut status = self.lock_status();
+        if concerns && matches!(&*status, ConsumerStatus::Done(_)) {
+            *status = ConsumerStatus::Pending;
         }
-        self.rung.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Returns whether the consumer watches the document at `path`.
-    pub(super) fn heeds(&self, path: &Path) -> bool {
+    pub(super) fn watches(&self, path: &Path) -> bool {
         match &self.kind {
-            Ok(Kind::Hook(hook)) => hook.heeds(path),
-            Ok(Kind::Template(template)) => template.heeds(path),
-            Ok(Kind::Section(followed)) => section::heeds(*followed, path),
-            Ok(Kind::Sweep) => path.begins_with(STORAGES),
-            Ok(Kind::Storage(_) | Kind::Metrics(_)) | Err(_) => false,
+            Ok(ConsumerKind::Hook(hook)) => hook.watches(path),
+            Ok(ConsumerKind::Template(template)) => template.watches(path),
+            Ok(ConsumerKind::Section(followed)) => section::watches(*followed, path),
+            Ok(ConsumerKind::Sweep) => path.begins_with(STORAGES),
+            Ok(ConsumerKind::Storage(_) | ConsumerKind::Metrics(_)) | Err(_) => false,
         }
     }
 
     /// Returns the consumer's destination: a command, file, directory or server.
-    pub(super) fn place(&self) -> String {
+    pub(super) fn destination(&self) -> String {
         let field = |name| {
             self.description.fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
         };
         match &self.kind {
-            Ok(Kind::Hook(hook)) => hook.place().to_owned(),
-            Ok(Kind::Template(template)) => template.place(),
-            Ok(Kind::Section(_) | Kind::Sweep) => "this host".to_owned(),
-            Ok(Kind::Storage(_)) => field("path"),
-            Ok(Kind::Metrics(_)) => field("server"),
+            Ok(ConsumerKind::Hook(hook)) => hook.destination().to_owned(),
+            Ok(ConsumerKind::Template(template)) => template.destination(),
+            Ok(ConsumerKind::Section(_) | ConsumerKind::Sweep) => "this host".to_owned(),
+            Ok(ConsumerKind::Storage(_)) => field("path"),
+            Ok(ConsumerKind::Metrics(_)) => field("server"),
             Err(_) => String::new(),
         }
     }
 
     /// Returns the stamp up to which the document at `path` is applied, given that the last run
     /// covered everything up to `latest`.
-    pub(super) fn knows(&self, path: &Path, latest: Option<Stamp>) -> Option<Stamp> {
+    pub(super) fn applied_stamp(&self, path: &Path, latest: Option<Stamp>) -> Option<Stamp> {
         let describes = *path == self.path && self.description.stamp.is_some();
         if describes { self.description.stamp } else { latest }
     }
 
     /// Returns the current status.
-    pub(super) fn stands(&self) -> Standing {
-        self.standing().clone()
+    pub(super) fn status(&self) -> ConsumerStatus {
+        self.lock_status().clone()
     }
 
     /// Applies changes in a loop until the task is aborted.
-    pub(super) async fn keep(&self, ground: &Ground) {
+    pub(super) async fn run(&self, context: &ApplyContext) {
         let Ok(kind) = &self.kind else { return };
         let mut failures = 0;
         loop {
             let period = kind
                 .period()
-                .filter(|_| !matches!(self.stands(), Standing::Off(_)))
+                .filter(|_| !matches!(self.status(), ConsumerStatus::Off(_)))
                 .unwrap_or(Duration::MAX);
-            if timeout(period, self.until_due()).await.is_ok() {
-                self.gather(failures == 0).await;
+            if timeout(period, self.wait_until_due()).await.is_ok() {
+                self.debounce(failures == 0).await;
                 self.due.store(false, Relaxed);
-                self.stand(Standing::AtWork, ground);
+                self.set_status(ConsumerStatus::Running, context);
             }
-            match kind.give(&self.path, ground).await {
-                Ok(standing) => {
+            match kind.apply(&self.path, context).await {
+                Ok(status) => {
                     failures = 0;
-                    let is_due = self.due.load(Relaxed) && !matches!(standing, Standing::Off(_));
-                    self.stand(if is_due { Standing::Due } else { standing }, ground);
+                    let is_due =
+                        self.due.load(Relaxed) && !matches!(status, ConsumerStatus::Off(_));
+                    self.set_status(if is_due { ConsumerStatus::Pending } else { status }, context);
                 }
                 Err(why) => {
                     self.due.store(true, Relaxed);
-                    self.stand(Standing::Failed(why.into()), ground);
+                    self.set_status(ConsumerStatus::Failed(why.into()), context);
                     // Retry early on a change, which may fix the failure.
-                    match timeout(AGAIN.wait(failures).min(period), self.rung.notified()).await {
+                    match timeout(RETRY_BACKOFF.wait(failures).min(period), self.wakeup.notified())
+                        .await
+                    {
                         Ok(()) => failures = 0,
                         Err(_) => failures += 1,
                     }
@@ -236,45 +254,45 @@ impl Consumer {
         }
     }
 
-    async fn until_due(&self) {
+    async fn wait_until_due(&self) {
         while !self.due.load(Relaxed) {
-            self.rung.notified().await;
+            self.wakeup.notified().await;
         }
     }
 
     /// Waits until the changes pause. The random splay applies only to new changes, not to retries.
-    async fn gather(&self, is_new: bool) {
-        let latest = Instant::now() + self.pace.longest;
+    async fn debounce(&self, is_new: bool) {
+        let latest = Instant::now() + self.debounce.longest;
         while Instant::now() < latest {
-            let quiet = latest.min(Instant::now() + self.pace.quiet);
-            if timeout_at(quiet, self.rung.notified()).await.is_err() {
+            let quiet = latest.min(Instant::now() + self.debounce.quiet);
+            if timeout_at(quiet, self.wakeup.notified()).await.is_err() {
                 break;
             }
         }
         let share: f64 = rand::rng().random();
         if is_new {
-            sleep(self.pace.splay.mul_f64(share)).await;
+            sleep(self.debounce.splay.mul_f64(share)).await;
         }
     }
 
     /// Updates the status. A failed or disabled consumer keeps that status while it runs.
-    fn stand(&self, new: Standing, ground: &Ground) {
-        let mut standing = self.standing();
+    fn set_status(&self, new: ConsumerStatus, context: &ApplyContext) {
+        let mut status = self.lock_status();
         let stays = matches!(
-            (&*standing, &new),
-            (Standing::Failed(_) | Standing::Off(_), Standing::AtWork)
+            (&*status, &new),
+            (ConsumerStatus::Failed(_) | ConsumerStatus::Off(_), ConsumerStatus::Running)
         );
-        if !stays && *standing != new {
-            *standing = new;
-            ground.changed.notify_one();
+        if !stays && *status != new {
+            *status = new;
+            context.changed.notify_one();
         }
     }
 
-    fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_status(&self) -> MutexGuard<'_, ConsumerStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn unfit(error: serde_json::Error) -> Arc<str> {
+fn invalid_document(error: serde_json::Error) -> Arc<str> {
     format!("its document is invalid: {error}").into()
 }

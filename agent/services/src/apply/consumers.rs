@@ -10,43 +10,43 @@ use std::time::Duration;
 
 use peerage_cluster::roster::Member;
 use peerage_crdt::{Path, Replica};
-use peerage_model::hands::Followed;
+use peerage_model::helper::HostConfigKind;
 use peerage_model::settings::for_node;
 use peerage_model::{metrics, notify};
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
-use peerage_types::notice::{NoticeKind, State};
+use peerage_types::notice::{NoticeKind, NoticeText};
 use serde_json::Value;
 use tokio::sync::{self, Notify};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::checkpoint::CheckpointStore;
 use super::consumer::{Consumer, HOOKS, TEMPLATES};
-use super::courier::Courier;
-use super::credentials::Units;
-use super::due::{Due, read};
-use super::ground::Ground;
+use super::context::ApplyContext;
+use super::credentials::CredentialUnits;
+use super::delivery::TargetSender;
 use super::mirror::Mirror;
-use super::records::Records;
+use super::queue::{DirtyPaths, read};
 use super::section;
-use super::standing::{Description, Standing};
+use super::status::{ConsumerDescription, ConsumerStatus};
 use super::storage::{self, STORAGES, STORAGES_MAX};
 
 /// Time for which changes are coalesced into one batch.
-const GATHER: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// Interval between full reconciliations, which repair files that were edited manually.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum number of consumers per node. Otherwise any user who can write settings could start an
 /// unbounded number.
 const CONSUMERS_MAX: usize = 256;
 
 /// The sections whose documents describe consumers, in addition to storages.
-const DESCRIBING: [&str; 3] = [HOOKS, metrics::SECTION, TEMPLATES];
+const CONSUMER_SECTIONS: [&str; 3] = [HOOKS, metrics::SECTION, TEMPLATES];
 
 /// Maximum number of failed consumers named in a message.
-const NAMED_MAX: usize = 5;
+const NAMED_FAILURES_MAX: usize = 5;
 
 /// The number of consumers in each status.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -62,25 +62,25 @@ pub struct ConsumerCounts {
 /// The set of running consumers. Cheap to clone; clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Consumers {
-    records: Records,
+    records: CheckpointStore,
     mirror: Option<Mirror>,
     /// The systemd units that get credentials from this node.
-    pub(super) units: Units,
-    running: Arc<Mutex<BTreeMap<Path, Running>>>,
+    pub(super) units: CredentialUnits,
+    running: Arc<Mutex<BTreeMap<Path, RunningConsumer>>>,
 }
 
 /// A consumer and its task, which is aborted when the last clone is dropped.
 #[derive(Debug, Clone)]
-struct Running {
+struct RunningConsumer {
     consumer: Arc<Consumer>,
     _task: Arc<AbortOnDropHandle<()>>,
 }
 
-impl Running {
-    fn start(consumer: Consumer, ground: Arc<Ground>) -> Self {
+impl RunningConsumer {
+    fn start(consumer: Consumer, context: Arc<ApplyContext>) -> Self {
         let consumer = Arc::new(consumer);
         let own = consumer.clone();
-        let task = tokio::spawn(async move { own.keep(&ground).await });
+        let task = tokio::spawn(async move { own.run(&context).await });
         Self { consumer, _task: Arc::new(AbortOnDropHandle::new(task)) }
     }
 }
@@ -88,15 +88,15 @@ impl Running {
 impl Consumers {
     /// Creates an empty set that stores its checkpoints in `folder`.
     pub(super) fn new(folder: &File, mirror: Option<Mirror>) -> Self {
-        let records = Records::new(folder.to_owned());
-        Self { records, mirror, units: Units::default(), running: Arc::default() }
+        let records = CheckpointStore::new(folder.to_owned());
+        Self { records, mirror, units: CredentialUnits::default(), running: Arc::default() }
     }
 
     /// Returns the consumers that watch the document at `path` or are described by it.
-    pub(super) fn of(&self, path: &Path) -> Vec<(Path, Arc<Consumer>)> {
-        let running = self.running();
+    pub(super) fn for_document(&self, path: &Path) -> Vec<(Path, Arc<Consumer>)> {
+        let running = self.lock_running();
         let concerned =
-            running.iter().filter(|(own, running)| *own == path || running.consumer.heeds(path));
+            running.iter().filter(|(own, running)| *own == path || running.consumer.watches(path));
         concerned.map(|(own, running)| (own.clone(), running.consumer.clone())).collect()
     }
 
@@ -104,12 +104,12 @@ impl Consumers {
     pub(super) fn counts(&self) -> ConsumerCounts {
         let mut counts =
             ConsumerCounts { failed: self.units.awaited().len(), ..ConsumerCounts::default() };
-        for running in self.running().values() {
-            *match running.consumer.stands() {
-                Standing::Off(_) => continue,
-                Standing::Done(_) => &mut counts.current,
-                Standing::Due | Standing::AtWork => &mut counts.due,
-                Standing::Failed(_) => &mut counts.failed,
+        for running in self.lock_running().values() {
+            *match running.consumer.status() {
+                ConsumerStatus::Off(_) => continue,
+                ConsumerStatus::Done(_) => &mut counts.current,
+                ConsumerStatus::Pending | ConsumerStatus::Running => &mut counts.due,
+                ConsumerStatus::Failed(_) => &mut counts.failed,
             } += 1;
         }
         counts
@@ -117,62 +117,62 @@ impl Consumers {
 
     /// Stops all consumers.
     pub(super) fn clear(&self) {
-        self.running().clear();
+        self.lock_running().clear();
     }
 
     /// Follows the settings of one cluster until the membership ends. Signals `routes` when the
     /// notification routes may have changed.
-    pub(super) async fn follow(&self, node: &Node, courier: Courier, routes: &Notify) {
-        let membership = courier.membership.clone();
+    pub(super) async fn follow(&self, node: &Node, sender: TargetSender, routes: &Notify) {
+        let membership = sender.membership.clone();
         let (feed, mut views) = (node.changes(), membership.replica.views());
         // This runs on every node, so it reads changes in batches instead of having a task forward
         // them one by one.
-        let (mut grown, mut taken) = (feed.grown(), feed.count());
-        let ground = Arc::new(Ground {
+        let (mut grown, mut taken) = (feed.watch_count(), feed.count());
+        let context = Arc::new(ApplyContext {
             membership: membership.clone(),
-            hands: courier.hands.clone(),
-            courier,
+            helper: sender.helper.clone(),
+            sender,
             records: self.records.clone(),
             mirror: self.mirror.clone(),
             rendering: sync::Mutex::new(()),
             changed: Notify::new(),
         });
-        let mut look = interval(LOOK_EVERY);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        look.reset();
+        let mut reconcile_timer = interval(RECONCILE_INTERVAL);
+        reconcile_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        reconcile_timer.reset();
         let mut seen = views.borrow_and_update().clone();
         let (mut failing, mut units) = (BTreeSet::new(), self.units.changes());
-        let mut due = Due { all: true, ..Due::default() };
+        let mut due = DirtyPaths { all: true, ..DirtyPaths::default() };
         loop {
             if due.touches(notify::SECTION) {
                 routes.notify_one();
             }
-            if DESCRIBING.iter().chain([&STORAGES]).any(|section| due.touches(section))
-                && self.renew(&ground).await.is_none()
+            if CONSUMER_SECTIONS.iter().chain([&STORAGES]).any(|section| due.touches(section))
+                && self.reconcile(&context).await.is_none()
             {
                 return;
             }
             if !due.is_empty() {
-                self.running().values().for_each(|running| running.consumer.tell(&due));
+                self.lock_running().values().for_each(|running| running.consumer.on_change(&due));
             }
-            due = Due::default();
-            failing = self.tell_failures(node, &failing);
+            due = DirtyPaths::default();
+            failing = self.report_failures(node, &failing);
             tokio::select! {
                 _ = grown.changed() => {}
                 changed = views.changed() => {
                     let now = views.borrow_and_update().clone();
-                    due.all = changes_consumers(&now, &seen);
+                    due.all = invalidates_consumers(&now, &seen);
                     seen = now;
                     if changed.is_err() {
                         return;
                     }
                 }
-                () = ground.changed.notified() => {}
+                () = context.changed.notified() => {}
                 _ = units.changed() => {}
-                _ = look.tick() => due.all = true,
+                _ = reconcile_timer.tick() => due.all = true,
             }
             if due.all || taken < feed.count() {
-                sleep(GATHER).await;
+                sleep(BATCH_DELAY).await;
                 due.catch_up(feed, &mut taken);
             }
         }
@@ -180,37 +180,44 @@ impl Consumers {
 
     /// Starts newly described consumers, and stops or replaces those whose description is gone or
     /// has changed. Returns `None` if the replica has stopped.
-    async fn renew(&self, ground: &Arc<Ground>) -> Option<()> {
-        let (roster, me) = (ground.membership.roster(), ground.membership.me);
+    async fn reconcile(&self, context: &Arc<ApplyContext>) -> Option<()> {
+        let (roster, me) = (context.membership.roster(), context.membership.me);
         let described = move |replica: &Replica| {
-            let documents = DESCRIBING.into_iter().flat_map(|below| replica.documents(below));
+            let documents =
+                CONSUMER_SECTIONS.into_iter().flat_map(|below| replica.documents(below));
             let own = documents.filter_map(|(path, document)| {
                 // A document that does not match its section's schema may be an older custom
                 // document.
                 let fields =
                     for_node(path, document, &roster, &me).filter(|own| !own.is_empty())?;
-                let description = Description { stamp: document.stamp(), fields, refused: None };
+                let description =
+                    ConsumerDescription { stamp: document.stamp(), fields, refused: None };
                 Some((path.clone(), description))
             });
             let mut own = own.collect();
-            refuse(&mut own);
-            let storages = storage::described(replica, &roster, &me).take(STORAGES_MAX);
+            refuse_conflicts(&mut own);
+            let storages = storage::for_this_node(replica, &roster, &me).take(STORAGES_MAX);
             own.extend(storages.filter(|(_, one)| !one.fields.is_empty()));
             own
         };
-        let mut described = read(&ground.membership, described).await?;
-        let built_in =
-            Followed::ALL.map(section::path_of).into_iter().chain([storage::sweep_path()]);
-        described.extend(built_in.map(|path| (path, Description::default())));
-        ground.records.retain(described.keys()).await;
-        let mut running = self.running();
+        let mut described = read(&context.membership, described).await?;
+        let built_in = HostConfigKind::ALL
+            .map(section::consumer_path)
+            .into_iter()
+            .chain([storage::sweep_path()]);
+        described.extend(built_in.map(|path| (path, ConsumerDescription::default())));
+        context.records.retain(described.keys()).await;
+        let mut running = self.lock_running();
         let before = std::mem::take(&mut *running);
         for (path, description) in described {
             let one = match before.get(&path) {
                 Some(one) if one.consumer.description == description => one.clone(),
                 other => {
-                    let stood = other.map(|one| one.consumer.stands());
-                    Running::start(Consumer::new(path.clone(), description, stood), ground.clone())
+                    let stood = other.map(|one| one.consumer.status());
+                    RunningConsumer::start(
+                        Consumer::new(path.clone(), description, stood),
+                        context.clone(),
+                    )
                 }
             };
             running.insert(path, one);
@@ -220,31 +227,34 @@ impl Consumers {
 
     /// Updates the notice about failed consumers, and emits an event for those not in `before`.
     /// Returns all failed consumers.
-    fn tell_failures(&self, node: &Node, before: &BTreeSet<String>) -> BTreeSet<String> {
-        let running = self.running();
-        let failing =
-            running.iter().filter(|(_, one)| matches!(one.consumer.stands(), Standing::Failed(_)));
+    fn report_failures(&self, node: &Node, before: &BTreeSet<String>) -> BTreeSet<String> {
+        let running = self.lock_running();
+        let failing = running
+            .iter()
+            .filter(|(_, one)| matches!(one.consumer.status(), ConsumerStatus::Failed(_)));
         let failing = BTreeSet::from_iter(
             failing.map(|(path, _)| path.to_string()).chain(self.units.awaited()),
         );
-        let state = trouble(&failing).map(|(what, hint)| State::new(what, hint));
+        let state = failure_notice(&failing).map(|(what, hint)| NoticeText::new(what, hint));
         node.notices().set(NoticeKind::Consumers, state);
-        if let Some((what, hint)) = trouble(&(&failing - before)).filter(|_| !before.is_empty()) {
-            node.notices().spreads(NoticeKind::Consumers, format!("{what}; {hint}"));
+        if let Some((what, hint)) =
+            failure_notice(&(&failing - before)).filter(|_| !before.is_empty())
+        {
+            node.notices().report_spread(NoticeKind::Consumers, format!("{what}; {hint}"));
         }
         failing
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<Path, Running>> {
+    fn lock_running(&self) -> MutexGuard<'_, BTreeMap<Path, RunningConsumer>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the notice message and hint if any consumer has failed.
-fn trouble(failing: &BTreeSet<String>) -> Option<(String, String)> {
+fn failure_notice(failing: &BTreeSet<String>) -> Option<(String, String)> {
     let first = failing.first()?;
-    let named = Vec::from_iter(failing.iter().take(NAMED_MAX).cloned()).join(", ");
-    let more = match failing.len().saturating_sub(NAMED_MAX) {
+    let named = Vec::from_iter(failing.iter().take(NAMED_FAILURES_MAX).cloned()).join(", ");
+    let more = match failing.len().saturating_sub(NAMED_FAILURES_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
@@ -253,7 +263,7 @@ fn trouble(failing: &BTreeSet<String>) -> Option<(String, String)> {
 }
 
 /// Marks as refused the consumers that conflict with another or exceed the limit.
-fn refuse(described: &mut BTreeMap<Path, Description>) {
+fn refuse_conflicts(described: &mut BTreeMap<Path, ConsumerDescription>) {
     let mut files = BTreeMap::new();
     for (nth, (path, description)) in described.iter_mut().enumerate() {
         let file = description.fields.get("file").and_then(Value::as_str).map(str::to_owned);
@@ -277,7 +287,7 @@ fn refuse(described: &mut BTreeMap<Path, Description>) {
 
 /// Returns whether the views changed in a way that requires all consumers to run again, without a
 /// document change.
-fn changes_consumers(now: &Views, before: &Views) -> bool {
+fn invalidates_consumers(now: &Views, before: &Views) -> bool {
     // After a full resync all views are new, and documents may have disappeared without a change.
     let are_all_new =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
@@ -288,7 +298,8 @@ fn changes_consumers(now: &Views, before: &Views) -> bool {
 
 /// Compares the member fields that generated files can contain: id, name, addresses and host key.
 fn is_same_in_files(now: &Member, before: &Member) -> bool {
-    let told = |member: &Member| (member.id, member.name.clone(), member.places(), member.host_key);
+    let rendered_fields =
+        |member: &Member| (member.id, member.name.clone(), member.all_addresses(), member.host_key);
     // Rosters share unchanged members.
-    ptr::eq(now, before) || told(now) == told(before)
+    ptr::eq(now, before) || rendered_fields(now) == rendered_fields(before)
 }

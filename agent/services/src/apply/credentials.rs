@@ -10,7 +10,7 @@ use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::effects::Use;
+use peerage_api::apply_status::Use;
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::settings::for_node;
 use peerage_node::node::Node;
@@ -22,17 +22,17 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::due::read;
-use super::sheet::Sheet;
+use super::queue::read;
+use super::snapshot::DocumentSnapshot;
 
 /// Path prefix of credential documents.
 const CREDENTIALS: &str = "credentials/";
 
 /// Polling interval while a unit waits for its secret.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay after a failed `accept`.
-const REST: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of tracked units. Transient units keep getting new names.
 const UNITS_MAX: usize = 1024;
@@ -40,15 +40,17 @@ const UNITS_MAX: usize = 1024;
 /// The units that requested a credential since the agent started, each with the stamp of the secret
 /// that it got or the reason why it waits. Cheap to clone; clones share state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Units(watch::Sender<BTreeMap<Asked, Result<Stamp, String>>>);
+pub(super) struct CredentialUnits(
+    watch::Sender<BTreeMap<CredentialRequest, Result<Stamp, String>>>,
+);
 
-impl Units {
+impl CredentialUnits {
     /// Returns the status of the units that requested the document at `path`, whose current stamp
     /// is `stamp`.
     pub(super) fn uses(&self, path: &Path, stamp: Option<Stamp>) -> Vec<Use> {
-        let used = |(asked, got): (&Asked, &Result<Stamp, String>)| Use {
+        let used = |(request, got): (&CredentialRequest, &Result<Stamp, String>)| Use {
             by: "systemd".to_owned(),
-            at: asked.unit.clone(),
+            at: request.unit.clone(),
             stamp: got.as_ref().ok().map(Stamp::to_string),
             why: match got {
                 Ok(got) if Some(*got) == stamp => None,
@@ -59,7 +61,7 @@ impl Units {
         self.0
             .borrow()
             .iter()
-            .filter(|(asked, _)| asked.path() == path.as_str())
+            .filter(|(request, _)| request.path() == path.as_str())
             .map(used)
             .collect()
     }
@@ -70,7 +72,7 @@ impl Units {
             .borrow()
             .iter()
             .filter(|(_, got)| got.is_err())
-            .map(|(asked, _)| asked.path())
+            .map(|(request, _)| request.path())
             .collect()
     }
 
@@ -79,25 +81,25 @@ impl Units {
         self.0.subscribe()
     }
 
-    fn note(&self, asked: &Asked, got: Result<Stamp, String>) {
+    fn record(&self, request: &CredentialRequest, got: Result<Stamp, String>) {
         self.0.send_modify(|units| {
             if units.len() >= UNITS_MAX {
                 units.retain(|_, got| got.is_err());
             }
-            units.insert(asked.clone(), got);
+            units.insert(request.clone(), got);
         });
     }
 }
 
 /// A credential request from systemd.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Asked {
+struct CredentialRequest {
     unit: String,
     name: String,
 }
 
 /// Serves credential requests on `socket` for as long as the agent runs.
-pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: Units) {
+pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: CredentialUnits) {
     let listener = loop {
         match bind(&socket) {
             Ok(listener) => break listener,
@@ -105,12 +107,14 @@ pub(super) async fn serve(socket: PathBuf, node: Arc<Node>, units: Units) {
                 warn!("units get no secrets: cannot listen on {}: {error}", socket.display())
             }
         }
-        sleep(10 * REST).await;
+        sleep(10 * ACCEPT_RETRY_DELAY).await;
     };
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(answer(stream, node.clone(), units.clone()))),
-            Err(_) => sleep(REST).await,
+            Ok((stream, _)) => {
+                drop(tokio::spawn(handle_connection(stream, node.clone(), units.clone())))
+            }
+            Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
 }
@@ -127,48 +131,48 @@ fn bind(socket: &File) -> io::Result<UnixListener> {
 
 /// Sends a unit its secret as soon as this node has it. systemd would treat a closed connection as
 /// an empty secret, so the connection stays open until then, or until the unit's own start timeout.
-async fn answer(mut stream: UnixStream, node: Arc<Node>, units: Units) {
+async fn handle_connection(mut stream: UnixStream, node: Arc<Node>, units: CredentialUnits) {
     let own = rustix::process::geteuid().as_raw();
     let is_root = stream.peer_cred().is_ok_and(|peer| [0, own].contains(&peer.uid()));
-    let Some(asked) = Asked::of(&stream).filter(|_| is_root) else {
+    let Some(request) = CredentialRequest::from_peer(&stream).filter(|_| is_root) else {
         warn!("somebody who is not systemd asked for the secret of a unit");
         return;
     };
-    let Asked { unit, name } = &asked;
-    let mut told = None;
+    let CredentialRequest { unit, name } = &request;
+    let mut last_logged = None;
     loop {
-        match asked.look_up(&node).await {
+        match request.look_up(&node).await {
             Ok((secret, stamp)) => {
-                units.note(&asked, Ok(stamp));
+                units.record(&request, Ok(stamp));
                 info!("{unit} gets {CREDENTIALS}{name}");
                 let _ = stream.write_all(secret.as_bytes()).await;
                 return;
             }
-            Err(why) if told.as_ref() == Some(&why) => {}
+            Err(why) if last_logged.as_ref() == Some(&why) => {}
             Err(why) => {
                 warn!("{unit} waits for {CREDENTIALS}{name}: {why}");
-                units.note(&asked, Err(why.clone()));
-                told = Some(why);
+                units.record(&request, Err(why.clone()));
+                last_logged = Some(why);
             }
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         // systemd shuts down its write side immediately, so only our write side shows whether it is
         // still connected.
         if stream.ready(Interest::WRITABLE).await.is_ok_and(|ready| ready.is_write_closed()) {
-            return units.0.send_modify(|units| drop(units.remove(&asked)));
+            return units.0.send_modify(|units| drop(units.remove(&request)));
         }
     }
 }
 
-impl Asked {
+impl CredentialRequest {
     /// Parses the request from the peer's socket address, in which systemd encodes it.
-    fn of(stream: &UnixStream) -> Option<Self> {
+    fn from_peer(stream: &UnixStream) -> Option<Self> {
         let address = SocketAddrUnix::try_from(getpeername(stream).ok()??).ok()?;
-        Self::read(std::str::from_utf8(address.abstract_name()?).ok()?)
+        Self::parse(std::str::from_utf8(address.abstract_name()?).ok()?)
     }
 
     /// Parses `RANDOM/unit/UNIT/NAME`.
-    fn read(address: &str) -> Option<Self> {
+    fn parse(address: &str) -> Option<Self> {
         let mut parts = address.split('/').skip(1);
         let (kind, unit, name) = (parts.next()?, parts.next()?, parts.next()?);
         let is_whole = kind == "unit" && parts.next().is_none();
@@ -194,7 +198,8 @@ impl Asked {
             if units.is_some_and(|units| !units.iter().any(|named| named.as_str() == Some(&unit))) {
                 return Err("it is for other units".to_owned());
             }
-            let sheet = Sheet::of(replica, &path, &roster, true)?.ok_or("it has no value")?;
+            let sheet =
+                DocumentSnapshot::read(replica, &path, &roster, true)?.ok_or("it has no value")?;
             let fields = sheet.whole.unwrap_or(sheet.open);
             let value = fields.get("value").and_then(Value::as_str);
             Ok((value.ok_or("it has no value")?.to_owned(), sheet.stamp))
@@ -208,11 +213,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_of_systemd_names_the_unit_and_the_credential() {
-        let asked = |unit: &str, name: &str| Some(Asked { unit: unit.into(), name: name.into() });
-        assert_eq!(Asked::read("adf9d86b6eda275e/unit/app.service/db"), asked("app.service", "db"));
+    fn peer_address_names_the_unit_and_the_credential() {
+        let request = |unit: &str, name: &str| {
+            Some(CredentialRequest { unit: unit.into(), name: name.into() })
+        };
+        assert_eq!(
+            CredentialRequest::parse("adf9d86b6eda275e/unit/app.service/db"),
+            request("app.service", "db")
+        );
         for other in ["", "x/unit/app.service", "x/user/app.service/db", "x/unit/a/b/c"] {
-            assert_eq!(Asked::read(other), None, "{other}");
+            assert_eq!(CredentialRequest::parse(other), None, "{other}");
         }
     }
 }

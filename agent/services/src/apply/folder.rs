@@ -12,58 +12,58 @@ use std::path::{Path, PathBuf};
 
 use peerage_crdt as replica;
 
-use super::readers::Readers;
-use super::sheet::{Fields, Sheet, json, toml};
+use super::permissions::Readers;
+use super::snapshot::{DocumentSnapshot, Fields, to_json, to_toml};
 
 /// The marker file that identifies a directory as a mirror.
-const MARK: &str = "@README";
+const MARKER: &str = "@README";
 
-const MARK_TEXT: &str = "The agent of peerage writes the settings of the Data Center here, and removes what is \
+const MARKER_TEXT: &str = "The agent of peerage writes the settings of the Data Center here, and removes what is \
                          no document any more. Do not change these files: `peerage settings set` changes the \
                          settings on all nodes.\n";
 
 /// Temporary name of a file before it is renamed into place.
-const NEW: &str = "@new";
+const TEMP_NAME: &str = "@new";
 
 /// Subdirectory for documents with their secrets, readable only by root.
 const SECRETS: &str = "@secrets";
 
 /// The file formats, by extension.
-const FORMS: [(&str, Form); 2] = [("json", json), ("toml", toml)];
+const FORMATS: [(&str, FieldsSerializer); 2] = [("json", to_json), ("toml", to_toml)];
 
 /// A serializer for one file format.
-type Form = fn(&Fields) -> Vec<u8>;
+type FieldsSerializer = fn(&Fields) -> Vec<u8>;
 
 /// Number of blocks, and of inodes, that the mirror leaves free, because the whole host needs
 /// `/run`. On a small file system the reserve is one eighth.
-const SPARE: u64 = 1 << 16;
+const RESERVE: u64 = 1 << 16;
 
 /// Directory modes: listable by all, traversable only, and private. A directory with restricted
 /// documents is traversable only, which hides their names.
-const LISTED: u32 = 0o755;
-const PASSED: u32 = 0o711;
-const SHUT: u32 = 0o700;
+const MODE_LISTABLE: u32 = 0o755;
+const MODE_TRAVERSABLE: u32 = 0o711;
+const MODE_PRIVATE: u32 = 0o700;
 
 /// A directory used exclusively by the mirror.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct MirrorDir {
     root: PathBuf,
     with_secrets: bool,
     /// The documents that are not world-readable.
-    closed: BTreeSet<replica::Path>,
+    restricted: BTreeSet<replica::Path>,
     /// The number of restricted documents below each directory. A directory with any is not
     /// world-listable.
-    passed: BTreeMap<PathBuf, usize>,
+    restricted_below: BTreeMap<PathBuf, usize>,
 }
 
-impl Folder {
+impl MirrorDir {
     /// Claims a directory for the mirror, creating it if necessary.
     ///
     /// # Errors
     /// If it cannot be created, contains other files, or is writable by other users.
     pub(super) fn claim(root: &Path, with_secrets: bool) -> io::Result<Self> {
         for folder in root.ancestors().collect::<Vec<_>>().into_iter().rev() {
-            make(folder, LISTED)?;
+            ensure_dir(folder, MODE_LISTABLE)?;
         }
         let found = fs::symlink_metadata(root)?;
         let refused = |why: &str| io::Error::other(format!("{} {why}", root.display()));
@@ -79,12 +79,12 @@ impl Folder {
                 return Err(refused("is inside a directory that other users can write to"));
             }
         }
-        if !root.join(MARK).exists() {
+        if !root.join(MARKER).exists() {
             if fs::read_dir(root)?.next().is_some() {
                 return Err(refused("holds other files: the mirror needs a directory of its own"));
             }
-            fs::write(root.join(MARK), MARK_TEXT)?;
-            fs::set_permissions(root.join(MARK), Permissions::from_mode(0o644))?;
+            fs::write(root.join(MARKER), MARKER_TEXT)?;
+            fs::set_permissions(root.join(MARKER), Permissions::from_mode(0o644))?;
         }
         if !with_secrets {
             match fs::remove_dir_all(root.join(SECRETS)) {
@@ -93,12 +93,17 @@ impl Folder {
             }
         }
         let (closed, passed) = (BTreeSet::new(), BTreeMap::new());
-        Ok(Self { root: root.to_owned(), with_secrets, closed, passed })
+        Ok(Self {
+            root: root.to_owned(),
+            with_secrets,
+            restricted: closed,
+            restricted_below: passed,
+        })
     }
 
     /// Returns whether the directory and its marker still exist.
-    pub(super) fn is_there(&self) -> bool {
-        self.root.join(MARK).exists()
+    pub(super) fn exists(&self) -> bool {
+        self.root.join(MARKER).exists()
     }
 
     /// Revokes access to a document's files from users who may no longer read it. Writes no file,
@@ -106,9 +111,9 @@ impl Folder {
     ///
     /// # Errors
     /// If a mode cannot be changed; that file is left as it was.
-    pub(super) fn close(&mut self, path: &replica::Path, readers: Readers) -> io::Result<()> {
-        self.note(path, readers != Readers::All)?;
-        for (ending, _) in FORMS {
+    pub(super) fn restrict(&mut self, path: &replica::Path, readers: Readers) -> io::Result<()> {
+        self.set_restricted(path, readers != Readers::All)?;
+        for (ending, _) in FORMATS {
             let file = self.root.join(format!("{path}.{ending}"));
             let Ok(found) = fs::symlink_metadata(&file) else { continue };
             let allowed = match readers {
@@ -122,7 +127,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Writes a document's files, or removes them if `sheet` is `None`. Call [`close`](Self::close)
+    /// Writes a document's files, or removes them if `sheet` is `None`. Call [`restrict`](Self::restrict)
     /// first to hide its name from users who may not see it.
     ///
     /// # Errors
@@ -130,23 +135,24 @@ impl Folder {
     pub(super) fn put(
         &mut self,
         path: &replica::Path,
-        sheet: Option<&Sheet>,
+        snapshot: Option<&DocumentSnapshot>,
         readers: Readers,
     ) -> io::Result<()> {
         let secrets = self.root.join(SECRETS);
-        let whole = sheet.and_then(|sheet| sheet.whole.as_ref()).filter(|_| self.with_secrets);
+        let whole =
+            snapshot.and_then(|snapshot| snapshot.whole.as_ref()).filter(|_| self.with_secrets);
         if whole.is_some() {
-            make(&secrets, SHUT)?;
+            ensure_dir(&secrets, MODE_PRIVATE)?;
         }
-        if sheet.is_none() {
-            self.note(path, false)?;
+        if snapshot.is_none() {
+            self.set_restricted(path, false)?;
         }
         let versions = [
-            (&self.root, sheet.map(|sheet| &sheet.open), readers),
+            (&self.root, snapshot.map(|snapshot| &snapshot.open), readers),
             (&secrets, whole, Readers::Root),
         ];
         for (below, fields, readers) in versions {
-            for (ending, form) in FORMS {
+            for (ending, form) in FORMATS {
                 let file = below.join(format!("{path}.{ending}"));
                 match fields {
                     Some(fields) => self.write(below, &file, &form(fields), readers)?,
@@ -163,9 +169,9 @@ impl Folder {
     /// If a directory cannot be read, or a file cannot be removed.
     pub(super) fn sweep(&mut self, known: &BTreeSet<replica::Path>) -> io::Result<()> {
         let is_gone = |path: &&replica::Path| !known.contains(*path);
-        let gone: Vec<_> = self.closed.iter().filter(is_gone).cloned().collect();
+        let gone: Vec<_> = self.restricted.iter().filter(is_gone).cloned().collect();
         for path in gone {
-            self.note(&path, false)?;
+            self.set_restricted(&path, false)?;
         }
         for below in [self.root.clone(), self.root.join(SECRETS)] {
             let mut folders = vec![below.clone()];
@@ -189,7 +195,9 @@ impl Folder {
                         continue;
                     }
                     // Leave files that the mirror did not write.
-                    if FORMS.iter().all(|(ending, _)| file.extension() != Some(OsStr::new(ending)))
+                    if FORMATS
+                        .iter()
+                        .all(|(ending, _)| file.extension() != Some(OsStr::new(ending)))
                     {
                         continue;
                     }
@@ -206,13 +214,16 @@ impl Folder {
 
     /// Records whether a document is restricted. The directories above a restricted document can be
     /// traversed by everyone, but listed only by the agent's user and root.
-    fn note(&mut self, path: &replica::Path, is_closed: bool) -> io::Result<()> {
-        let is_new =
-            if is_closed { self.closed.insert(path.clone()) } else { self.closed.remove(path) };
+    fn set_restricted(&mut self, path: &replica::Path, is_closed: bool) -> io::Result<()> {
+        let is_new = if is_closed {
+            self.restricted.insert(path.clone())
+        } else {
+            self.restricted.remove(path)
+        };
         let file = self.root.join(path.as_str());
         let above = file.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.root));
         for folder in above.filter(|_| is_new) {
-            let count = self.passed.entry(folder.to_owned()).or_default();
+            let count = self.restricted_below.entry(folder.to_owned()).or_default();
             *count = if is_closed { *count + 1 } else { count.saturating_sub(1) };
             self.set_mode(folder)?;
         }
@@ -220,7 +231,11 @@ impl Folder {
     }
 
     fn mode_of(&self, folder: &Path) -> u32 {
-        if self.passed.get(folder).is_some_and(|count| *count > 0) { PASSED } else { LISTED }
+        if self.restricted_below.get(folder).is_some_and(|count| *count > 0) {
+            MODE_TRAVERSABLE
+        } else {
+            MODE_LISTABLE
+        }
     }
 
     fn set_mode(&self, folder: &Path) -> io::Result<()> {
@@ -232,7 +247,7 @@ impl Folder {
     }
 
     fn write(&self, below: &Path, file: &Path, text: &[u8], readers: Readers) -> io::Result<()> {
-        let is_as_said = || {
+        let is_up_to_date = || {
             let found = fs::symlink_metadata(file).ok()?;
             let is_theirs = match readers {
                 Readers::Group(group) => found.gid() == group,
@@ -244,21 +259,21 @@ impl Folder {
                 && fs::read(file).ok()? == text;
             Some(is_same)
         };
-        if is_as_said() == Some(true) {
+        if is_up_to_date() == Some(true) {
             return Ok(());
         }
-        let room = rustix::fs::statvfs(&self.root)?;
-        let is_short = |free: u64, all: u64| free < (all / 8).min(SPARE);
-        if is_short(room.f_bavail, room.f_blocks) || is_short(room.f_favail, room.f_files) {
+        let stats = rustix::fs::statvfs(&self.root)?;
+        let is_short = |free: u64, all: u64| free < (all / 8).min(RESERVE);
+        if is_short(stats.f_bavail, stats.f_blocks) || is_short(stats.f_favail, stats.f_files) {
             return Err(io::Error::other(
                 "its file system is nearly full, and the rest is for others",
             ));
         }
         let parents = file.ancestors().skip(1).take_while(|folder| *folder != below);
         for folder in parents.collect::<Vec<_>>().into_iter().rev() {
-            make(folder, self.mode_of(folder))?;
+            ensure_dir(folder, self.mode_of(folder))?;
         }
-        let new = self.root.join(NEW);
+        let new = self.root.join(TEMP_NAME);
         remove_file(&new)?;
         // Create the file private, because it may hold secrets. Its final mode is set afterwards.
         let mut written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -279,8 +294,8 @@ impl Folder {
 }
 
 /// Creates a directory with this mode if it is missing. Does not create parents: if the mirror's
-/// root came back without its [`MARK`], it would be treated as a foreign directory.
-fn make(folder: &Path, mode: u32) -> io::Result<()> {
+/// root came back without its [`MARKER`], it would be treated as a foreign directory.
+fn ensure_dir(folder: &Path, mode: u32) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
@@ -329,18 +344,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_that_is_taken_away_during_a_write_can_be_claimed_again() {
+    fn directory_removed_during_a_write_can_be_claimed_again() {
         let temp = tempfile::tempdir().unwrap();
         let root = temp.path().join("settings");
-        let mut folder = Folder::claim(&root, true).unwrap();
+        let mut folder = MirrorDir::claim(&root, true).unwrap();
         let dot = Dot { writer: Writer { node: NodeId([1; 32]), incarnation: 1 }, seq: 1 };
         let stamp = Stamp { at: Hlc::ZERO, dot };
-        let sheet = Sheet { stamp, open: Fields::new(), whole: Some(Fields::new()) };
+        let snapshot = DocumentSnapshot { stamp, open: Fields::new(), whole: Some(Fields::new()) };
 
         fs::remove_dir_all(&root).unwrap();
-        let written = folder.put(&"app/a".parse().unwrap(), Some(&sheet), Readers::All);
+        let written = folder.put(&"app/a".parse().unwrap(), Some(&snapshot), Readers::All);
 
         assert!(written.is_err());
-        assert!(Folder::claim(&root, true).is_ok());
+        assert!(MirrorDir::claim(&root, true).is_ok());
     }
 }

@@ -3,24 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Path, Replica, Stamp};
-use peerage_model::hands::Request;
+use peerage_model::helper::Request;
 use serde::{Deserialize, Serialize};
 
-use super::due::read;
-use super::ground::Ground;
+use super::context::ApplyContext;
+use super::queue::read;
 
 /// Maximum number of document paths passed to one run of a command. They must fit into one request.
-const TOLD_MAX: usize = 10_000;
+const PATHS_PER_RUN_MAX: usize = 10_000;
 
 /// Number of documents read per replica query. Each is cheap to read.
-const LOOKED_AT: usize = 256;
+const READ_BATCH: usize = 256;
 
 /// The tag and stamp of each document, by path.
-type There = BTreeMap<String, (String, Option<Stamp>)>;
+type DocumentTags = BTreeMap<String, (String, Option<Stamp>)>;
 
 /// The fields of a hook document.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(super) struct Said {
+pub(super) struct HookSpec {
     run: String,
     #[serde(default)]
     paths: Vec<String>,
@@ -37,81 +37,92 @@ pub(super) struct Hook {
 
 /// A hook's checkpoint: the content tag of each document as last passed to the command.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Told {
+struct HookCheckpoint {
     command: String,
     tags: BTreeMap<String, String>,
 }
 
 impl Hook {
-    pub(super) fn new(said: Said) -> Self {
-        let paths = said.paths.iter().filter_map(|path| Path::setting(path).ok());
-        Self { run: said.run, paths: paths.collect() }
+    pub(super) fn new(spec: HookSpec) -> Self {
+        let paths = spec.paths.iter().filter_map(|path| Path::setting(path).ok());
+        Self { run: spec.run, paths: paths.collect() }
     }
 
     /// Returns whether the hook watches the document at `path`.
-    pub(super) fn heeds(&self, path: &Path) -> bool {
+    pub(super) fn watches(&self, path: &Path) -> bool {
         let is_named = || self.paths.iter().any(|named| path.is_at_or_below(named));
         !path.is_reserved() && (self.paths.is_empty() || is_named())
     }
 
     /// Returns the name of the command.
-    pub(super) fn place(&self) -> &str {
+    pub(super) fn destination(&self) -> &str {
         &self.run
     }
 
     /// Runs the command with the paths that changed since its last run. Returns the latest stamp
     /// that it covers.
-    pub(super) async fn give(&self, me: &Path, ground: &Ground) -> Result<Option<Stamp>, String> {
-        let (there, latest) = self.look(ground).await?;
-        let mut told: Told = ground.records.of(me).await.unwrap_or_default();
-        if told.command != self.run {
-            told = Told { command: self.run.clone(), ..Told::default() };
+    pub(super) async fn apply(
+        &self,
+        me: &Path,
+        context: &ApplyContext,
+    ) -> Result<Option<Stamp>, String> {
+        let (current, latest) = self.read_tags(context).await?;
+        let mut checkpoint: HookCheckpoint = context.records.load(me).await.unwrap_or_default();
+        if checkpoint.command != self.run {
+            checkpoint = HookCheckpoint { command: self.run.clone(), ..HookCheckpoint::default() };
         }
         // The hook may have watched more documents before.
-        told.tags.retain(|path, _| Path::setting(path).is_ok_and(|path| self.heeds(&path)));
-        let is_new = |path: &&String| there.get(*path).map(|(tag, _)| tag) != told.tags.get(*path);
+        checkpoint.tags.retain(|path, _| Path::setting(path).is_ok_and(|path| self.watches(&path)));
+        let is_new =
+            |path: &&String| current.get(*path).map(|(tag, _)| tag) != checkpoint.tags.get(*path);
         let changed: BTreeSet<String> =
-            there.keys().chain(told.tags.keys()).filter(is_new).cloned().collect();
-        for part in Vec::from_iter(changed).chunks(TOLD_MAX) {
-            if let Some(mirror) = &ground.mirror {
+            current.keys().chain(checkpoint.tags.keys()).filter(is_new).cloned().collect();
+        for part in Vec::from_iter(changed).chunks(PATHS_PER_RUN_MAX) {
+            if let Some(mirror) = &context.mirror {
                 // Wait for the mirror, so that the command finds the changes in its files.
                 let stamp = |path: &String| {
-                    let stamp = there.get(path).and_then(|(_, stamp)| *stamp);
+                    let stamp = current.get(path).and_then(|(_, stamp)| *stamp);
                     Some((Path::setting(path).ok()?, stamp))
                 };
-                mirror.reach(&part.iter().filter_map(stamp).collect()).await;
+                mirror.wait_for(&part.iter().filter_map(stamp).collect()).await;
             }
             // A failed run may still have processed a new document, and must then be notified of
             // its removal.
-            if part.iter().any(|path| !told.tags.contains_key(path)) {
-                told.tags.extend(part.iter().map(|path| (path.clone(), String::new())));
-                ground.records.keep(me, &told).await;
+            if part.iter().any(|path| !checkpoint.tags.contains_key(path)) {
+                checkpoint.tags.extend(part.iter().map(|path| (path.clone(), String::new())));
+                context.records.save(me, &checkpoint).await;
             }
             let input: String = part.iter().map(|path| format!("{path}\n")).collect();
             let (command, has_secrets) = (self.run.clone(), false);
-            ground.hands.ask(&Request::Run { command, input, has_secrets, loads: None }).await?;
+            context
+                .helper
+                .request(&Request::Run { command, input, has_secrets, loads: None })
+                .await?;
             for path in part {
-                match there.get(path) {
-                    Some((tag, _)) => drop(told.tags.insert(path.clone(), tag.clone())),
-                    None => drop(told.tags.remove(path)),
+                match current.get(path) {
+                    Some((tag, _)) => drop(checkpoint.tags.insert(path.clone(), tag.clone())),
+                    None => drop(checkpoint.tags.remove(path)),
                 }
             }
-            ground.records.keep(me, &told).await;
+            context.records.save(me, &checkpoint).await;
         }
         Ok(latest)
     }
 
     /// Returns the watched documents with their tags and stamps, and the latest stamp including
     /// removed documents. Reads in batches, because the agent does nothing else during a query.
-    async fn look(&self, ground: &Ground) -> Result<(There, Option<Stamp>), String> {
+    async fn read_tags(
+        &self,
+        context: &ApplyContext,
+    ) -> Result<(DocumentTags, Option<Stamp>), String> {
         let hook = self.clone();
         let named = move |replica: &Replica| {
-            let heeded = replica.kept_documents("").filter(|(path, _)| hook.heeds(path));
-            heeded.map(|(path, _)| path.clone()).collect::<Vec<_>>()
+            let watched = replica.stored_documents("").filter(|(path, _)| hook.watches(path));
+            watched.map(|(path, _)| path.clone()).collect::<Vec<_>>()
         };
-        let named = read(&ground.membership, named).await.ok_or("the agent is stopping")?;
-        let (mut there, mut latest) = (There::new(), None);
-        for batch in named.chunks(LOOKED_AT) {
+        let named = read(&context.membership, named).await.ok_or("the agent is stopping")?;
+        let (mut current, mut latest) = (DocumentTags::new(), None);
+        for batch in named.chunks(READ_BATCH) {
             let batch = batch.to_vec();
             let look = move |replica: &Replica| {
                 let documents =
@@ -123,12 +134,12 @@ impl Hook {
                 tagged.collect::<Vec<_>>()
             };
             for (path, tag, stamp) in
-                read(&ground.membership, look).await.ok_or("the agent is stopping")?
+                read(&context.membership, look).await.ok_or("the agent is stopping")?
             {
                 latest = latest.max(stamp);
-                there.extend(tag.map(|tag| (path, (tag, stamp))));
+                current.extend(tag.map(|tag| (path, (tag, stamp))));
             }
         }
-        Ok((there, latest))
+        Ok((current, latest))
     }
 }

@@ -5,23 +5,23 @@
 //! by the next pass. Failed work is retried, and the last good result stays in place until then.
 //! [`Programs::uses`] reports each document's apply status on this host.
 
+mod checkpoint;
 mod consumer;
 mod consumers;
-mod courier;
+mod context;
 mod credentials;
-mod due;
+mod delivery;
 mod folder;
-mod ground;
 mod hook;
 mod mirror;
 mod notifier;
-mod readers;
-mod records;
-mod rendering;
+mod permissions;
+mod queue;
+mod render;
 mod routes;
 mod section;
-mod sheet;
-mod standing;
+mod snapshot;
+mod status;
 mod storage;
 mod template;
 
@@ -29,36 +29,36 @@ use std::future::pending;
 use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
 
-use peerage_api::effects::{TestTarget, Use};
+use peerage_api::apply_status::{TestTarget, Use};
 use peerage_crdt::{Path, Stamp};
-use peerage_helper::Hands;
+use peerage_helper::HelperClient;
 use peerage_host::config::MirrorConfig;
 use peerage_mesh::Message;
 use peerage_model::metrics;
-use peerage_model::notify::{EventId, Letter, Notification, Severity};
+use peerage_model::notify::{EventId, Notification, NotificationMessage, Severity};
 use peerage_node::node::Node;
 use tokio::sync::{Notify, mpsc, watch};
 
+use self::checkpoint::CheckpointStore;
 use self::consumers::Consumers;
-use self::courier::{Courier, within};
+use self::delivery::{TargetSender, with_timeout};
 use self::mirror::Mirror;
-use self::notifier::{Notifier, Shown};
-use self::records::Records;
-use self::standing::Standing;
+use self::notifier::{Notifier, NotifierStatus};
+use self::status::ConsumerStatus;
 use crate::access::Rights;
-use crate::outside::Outside;
+use crate::egress::Egress;
 
 pub use self::consumers::ConsumerCounts;
-pub use self::courier::Meter;
-pub use self::mirror::Counts;
+pub use self::delivery::MetricsSource;
+pub use self::mirror::MirrorCounts;
 pub use self::notifier::NotifyCounts;
-pub use self::rendering::{RENDER, render_here};
+pub use self::render::{RENDER, render_main};
 
 /// Subdirectory of the data directory for the consumers' checkpoints.
-const RECORDS: &str = "consumers";
+const CHECKPOINTS_DIR: &str = "consumers";
 
 /// Subdirectory of the data directory for queued notifications.
-const OUTBOXES: &str = "notifications";
+const OUTBOXES_DIR: &str = "notifications";
 
 /// All services that apply settings to this host's programs. Cheap to clone; clones share state.
 #[derive(Clone)]
@@ -68,11 +68,11 @@ pub struct Programs {
     consumers: Consumers,
     /// The socket on which systemd fetches credentials for units, or `None` if it is disabled.
     credentials: Option<PathBuf>,
-    hands: Hands,
-    outboxes: Records,
-    notifications: watch::Sender<Shown>,
+    helper: HelperClient,
+    outboxes: CheckpointStore,
+    notifications: watch::Sender<NotifierStatus>,
     /// The sender for notifications and metrics, while the node is in a cluster.
-    courier: watch::Sender<Option<Courier>>,
+    sender: watch::Sender<Option<TargetSender>>,
 }
 
 impl Programs {
@@ -81,52 +81,58 @@ impl Programs {
     pub fn new(
         mirror: Option<MirrorConfig>,
         credentials: Option<PathBuf>,
-        hands: Hands,
+        helper: HelperClient,
         data: &File,
     ) -> Self {
         let mirror = mirror.map(Mirror::new);
-        let consumers = Consumers::new(&data.join(RECORDS), mirror.clone());
-        let outboxes = Records::new(data.join(OUTBOXES));
-        let (notifications, courier) = Default::default();
-        Self { mirror, consumers, credentials, hands, outboxes, notifications, courier }
+        let consumers = Consumers::new(&data.join(CHECKPOINTS_DIR), mirror.clone());
+        let outboxes = CheckpointStore::new(data.join(OUTBOXES_DIR));
+        let (notifications, sender) = Default::default();
+        Self { mirror, consumers, credentials, helper, outboxes, notifications, sender }
     }
 
     /// Spawns the tasks that apply the settings. `dispatches` carries other members' messages about
     /// notifications.
-    pub fn keep(
+    pub fn start(
         &self,
         node: &Arc<Node>,
         rights: &Rights,
-        meter: Meter,
+        meter: MetricsSource,
         dispatches: mpsc::Receiver<Message>,
     ) {
         if let Some(mirror) = self.mirror.clone() {
-            tokio::spawn(mirror.keep(node.clone(), rights.clone()));
+            tokio::spawn(mirror.run(node.clone(), rights.clone()));
         }
         if let Some(socket) = self.credentials.clone() {
             tokio::spawn(credentials::serve(socket, node.clone(), self.consumers.units.clone()));
         }
-        tokio::spawn(self.clone().follow(node.clone(), meter, dispatches));
+        tokio::spawn(self.clone().run(node.clone(), meter, dispatches));
     }
 
     /// Runs the consumers and the notifier for each cluster that the node is in.
-    async fn follow(self, node: Arc<Node>, meter: Meter, mut dispatches: mpsc::Receiver<Message>) {
-        let (mut memberships, outside, mut from) = (node.memberships(), Outside::default(), None);
+    async fn run(
+        self,
+        node: Arc<Node>,
+        meter: MetricsSource,
+        mut dispatches: mpsc::Receiver<Message>,
+    ) {
+        let (mut memberships, egress, mut from) =
+            (node.watch_membership(), Egress::default(), None);
         loop {
-            let courier = memberships.borrow_and_update().clone().map(|membership| Courier {
+            let sender = memberships.borrow_and_update().clone().map(|membership| TargetSender {
                 membership,
-                hands: self.hands.clone(),
-                outside: outside.clone(),
+                helper: self.helper.clone(),
+                egress: egress.clone(),
                 meter: meter.clone(),
             });
-            self.courier.send_replace(courier.clone());
+            self.sender.send_replace(sender.clone());
             let following = async {
-                if let Some(courier) = courier {
+                if let Some(sender) = sender {
                     let (outboxes, shown) = (self.outboxes.clone(), self.notifications.clone());
-                    let notifier = Notifier::new(node.clone(), courier.clone(), outboxes, shown);
+                    let notifier = Notifier::new(node.clone(), sender.clone(), outboxes, shown);
                     let routes = Notify::new();
                     tokio::join!(
-                        self.consumers.follow(&node, courier, &routes),
+                        self.consumers.follow(&node, sender, &routes),
                         notifier.run(from, &routes, &mut dispatches),
                     );
                 }
@@ -138,7 +144,7 @@ impl Programs {
             };
             self.consumers.clear();
             // A cluster is not notified of events from before this node joined it.
-            from = Some(node.happenings().latest());
+            from = Some(node.events().latest());
             if changed.is_err() {
                 return;
             }
@@ -149,13 +155,13 @@ impl Programs {
     ///
     /// # Errors
     /// A message that says why delivery failed.
-    pub async fn test(&self, target: &Path, who: &str, at_ms: u64) -> Result<(), String> {
-        let courier = self.courier.borrow().clone().ok_or("this node is not in a cluster")?;
+    pub async fn test_target(&self, target: &Path, who: &str, at_ms: u64) -> Result<(), String> {
+        let sender = self.sender.borrow().clone().ok_or("this node is not in a cluster")?;
         if target.begins_with(metrics::SECTION) {
-            return within(TestTarget::PATIENCE, courier.report(target)).await;
+            return with_timeout(TestTarget::TIMEOUT, sender.send_metrics(target)).await;
         }
-        let roster = courier.membership.roster();
-        let witness = roster.name_of(&courier.membership.me);
+        let roster = sender.membership.roster();
+        let witness = roster.name_of(&sender.membership.me);
         let notification = Notification {
             id: EventId::NONE,
             at_ms,
@@ -165,31 +171,39 @@ impl Programs {
             path: target.to_string(),
             message: format!("{who} sent this test to {target}"),
         };
-        let letter = Letter { datacenter: roster.datacenter_name.clone(), witness, notification };
-        courier.deliver(target, &[letter]).await.failure.map_or(Ok(()), Err)
+        let letter = NotificationMessage {
+            datacenter: roster.datacenter_name.clone(),
+            witness,
+            notification,
+        };
+        sender.deliver(target, &[letter]).await.failure.map_or(Ok(()), Err)
     }
 
     /// Returns the apply status of a document for everything that uses it. `stamp` is the
     /// document's stamp on this node, and `exists` is false if it was removed.
     pub fn uses(&self, path: &Path, stamp: Option<Stamp>, exists: bool) -> Vec<Use> {
         // A removed document whose files are also gone has no users.
-        let shown = self.mirror.as_ref().map(|mirror| mirror.shown(path));
+        let shown = self.mirror.as_ref().map(|mirror| mirror.status_of(path));
         let shown = shown.filter(|shown| exists || shown.stamp.is_some()).map(|shown| Use {
             by: "mirror".to_owned(),
             at: shown.file.display().to_string(),
             stamp: shown.stamp.map(|stamp| stamp.to_string()),
             why: shown.why,
         });
-        let given = self.consumers.of(path).into_iter().filter_map(|(own, consumer)| {
-            let why = match consumer.stands() {
-                Standing::Off(why) => Some(why.filter(|_| exists)?),
-                Standing::Done(latest) if stamp <= consumer.knows(path, latest) => None,
-                Standing::Done(_) | Standing::Due => Some("it is about to be done".to_owned()),
-                Standing::AtWork => Some("it is being done".to_owned()),
-                Standing::Failed(why) => Some(why.to_string()),
+        let given = self.consumers.for_document(path).into_iter().filter_map(|(own, consumer)| {
+            let why = match consumer.status() {
+                ConsumerStatus::Off(why) => Some(why.filter(|_| exists)?),
+                ConsumerStatus::Done(latest) if stamp <= consumer.applied_stamp(path, latest) => {
+                    None
+                }
+                ConsumerStatus::Done(_) | ConsumerStatus::Pending => {
+                    Some("it is about to be done".to_owned())
+                }
+                ConsumerStatus::Running => Some("it is being done".to_owned()),
+                ConsumerStatus::Failed(why) => Some(why.to_string()),
             };
             let stamp = stamp.filter(|_| why.is_none()).map(|stamp| stamp.to_string());
-            Some(Use { by: own.to_string(), at: consumer.place(), stamp, why })
+            Some(Use { by: own.to_string(), at: consumer.destination(), stamp, why })
         });
         let notified = self.notifications.borrow().uses.get(path).cloned();
         shown
@@ -201,7 +215,7 @@ impl Programs {
     }
 
     /// Returns the document counts of the mirror directory, or `None` if it is disabled.
-    pub fn mirror_counts(&self) -> Option<Counts> {
+    pub fn mirror_counts(&self) -> Option<MirrorCounts> {
         self.mirror.as_ref().map(Mirror::counts)
     }
 

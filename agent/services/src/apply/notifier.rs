@@ -6,41 +6,41 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::effects::Use;
-use peerage_base::repeats::Lines;
+use peerage_api::apply_status::Use;
+use peerage_base::log_throttle::KeyedLogThrottle;
 use peerage_cluster::wire::StreamKind;
 use peerage_crdt::{Path, Replica};
 use peerage_mesh::Message;
 use peerage_model::notify::{
-    Dispatch, EventId, Letter, Notification, Outbox, Step, Witness, is_expected_in_maintenance,
-    ranked,
+    Deduplicator, Dispatch, EventId, Notification, NotificationMessage, Outbox, Step,
+    is_expected_in_maintenance, rank_senders,
 };
-use peerage_model::settings::is_for;
-use peerage_node::feed::{Happening, Next, Numbered};
+use peerage_model::settings::applies_to;
+use peerage_node::feed::{FeedEntry, FeedEvent, FeedMessage};
 use peerage_node::node::Node;
-use peerage_types::allowance::{Allowance, Bucket};
 use peerage_types::id::{DataCenterId, NodeId};
-use peerage_types::notice::{NoticeKind, State};
+use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::courier::{Courier, Delivery};
-use super::due::read;
-use super::records::Records;
-use super::routes::{Route, Routes, name_of, names};
+use super::checkpoint::CheckpointStore;
+use super::delivery::{DeliveryResult, TargetSender};
+use super::queue::read;
+use super::routes::{Route, Routes, routes_to, target_name};
 
-/// Per-member rate limit for incoming messages, in units of [`PIECE_BYTES`]. The node that observed
+/// Per-member rate limit for incoming messages, in units of [`BYTES_PER_TOKEN`]. The node that observed
 /// an event repeats an offer that was dropped.
-const PIECES: Allowance = Allowance { per_second: 64.0, burst: 512.0 };
-const PIECE_BYTES: usize = 4096;
+const RATE_LIMIT: RateLimit = RateLimit { per_second: 64.0, burst: 512.0 };
+const BYTES_PER_TOKEN: usize = 4096;
 
 /// Minimum interval between writes of the queued notifications to disk.
-const SAVE_EVERY: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time for which a failure stays visible after the queue has become empty.
-const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(300);
+const FAILURE_TTL: Duration = Duration::from_secs(300);
 
 /// Notification counters of this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,13 +55,13 @@ pub struct NotifyCounts {
 
 /// The status that the task publishes to the API.
 #[derive(Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct NotifierStatus {
     pub(super) uses: BTreeMap<Path, Use>,
     pub(super) counts: NotifyCounts,
 }
 
 /// The queue and status of one target on this node.
-struct Lane {
+struct TargetQueue {
     outbox: Outbox,
     /// The error of this node's last attempt, unless any node has succeeded since.
     failure: Option<String>,
@@ -71,51 +71,51 @@ struct Lane {
     saved: Vec<EventId>,
 }
 
-impl Lane {
+impl TargetQueue {
     /// Returns when the failure expires even without a successful delivery.
-    fn failure_ends(&self) -> Option<Duration> {
+    fn failure_expiry(&self) -> Option<Duration> {
         (self.failure.is_some() && self.outbox.waiting().is_empty())
-            .then(|| self.tried + FAILURE_SHOWN_FOR)
+            .then(|| self.tried + FAILURE_TTL)
     }
 }
 
 /// The state of the task for one cluster.
 pub(super) struct Notifier {
     node: Arc<Node>,
-    courier: Courier,
-    records: Records,
-    shown: watch::Sender<Shown>,
+    delivery: TargetSender,
+    records: CheckpointStore,
+    status: watch::Sender<NotifierStatus>,
     routes: Arc<Routes>,
-    lanes: BTreeMap<Path, Lane>,
+    queues: BTreeMap<Path, TargetQueue>,
     /// This node's event stream. Subscribed only while there is a matcher.
-    events: Option<mpsc::Receiver<Next<Happening>>>,
-    witness: Witness,
-    deliveries: JoinSet<(Path, Delivery)>,
-    allowances: BTreeMap<NodeId, Bucket>,
+    events: Option<mpsc::Receiver<FeedMessage<FeedEvent>>>,
+    witness: Deduplicator,
+    deliveries: JoinSet<(Path, DeliveryResult)>,
+    buckets: BTreeMap<NodeId, TokenBucket>,
     next_save: Duration,
-    losses: Lines<()>,
+    losses: KeyedLogThrottle<()>,
 }
 
 impl Notifier {
     pub(super) fn new(
         node: Arc<Node>,
-        courier: Courier,
-        records: Records,
-        shown: watch::Sender<Shown>,
+        target_sender: TargetSender,
+        records: CheckpointStore,
+        shown: watch::Sender<NotifierStatus>,
     ) -> Self {
         Self {
             node,
-            courier,
+            delivery: target_sender,
             records,
-            shown,
+            status: shown,
             routes: Arc::default(),
-            lanes: BTreeMap::new(),
+            queues: BTreeMap::new(),
             events: None,
-            witness: Witness::default(),
+            witness: Deduplicator::default(),
             deliveries: JoinSet::new(),
-            allowances: BTreeMap::new(),
+            buckets: BTreeMap::new(),
             next_save: Duration::ZERO,
-            losses: Lines::default(),
+            losses: KeyedLogThrottle::default(),
         }
     }
 
@@ -127,141 +127,153 @@ impl Notifier {
         changed: &Notify,
         inbox: &mut mpsc::Receiver<Message>,
     ) -> Option<()> {
-        self.renew(from).await?;
+        self.reload_routes(from).await?;
         loop {
             self.step();
             let saves = self.save().await;
-            self.show();
+            self.publish_status();
             let offers = self
-                .lanes
+                .queues
                 .values()
-                .filter_map(|lane| lane.outbox.deadline().or(lane.failure_ends()));
+                .filter_map(|queue| queue.outbox.deadline().or(queue.failure_expiry()));
             let wait = offers.chain(saves).min().map(|at| at.saturating_sub(self.node.now().mono));
             tokio::select! {
-                () = changed.notified() => self.renew(Some(self.node.happenings().latest())).await?,
-                Some(message) = inbox.recv() => self.hear(&message),
-                Some(Ok((target, delivery))) = self.deliveries.join_next() => self.settle(&target, delivery),
+                () = changed.notified() => self.reload_routes(Some(self.node.events().latest())).await?,
+                Some(message) = inbox.recv() => self.on_message(&message),
+                Some(Ok((target, delivery))) = self.deliveries.join_next() => self.on_delivery(&target, delivery),
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
-                next = next(&mut self.events) => match next? {
-                    Next::Thing(event) => self.see(event).await,
-                    Next::Gap(gap) => self.lose(gap.missed.unwrap_or_default()),
+                next = recv_or_pend(&mut self.events) => match next? {
+                    FeedMessage::Thing(event) => self.on_event(event).await,
+                    FeedMessage::Gap(gap) => self.record_dropped(gap.missed.unwrap_or_default()),
                 },
             }
         }
     }
 
     /// Reloads the routes, and restores the saved queue of each new target.
-    async fn renew(&mut self, from: Option<String>) -> Option<()> {
-        let membership = &self.courier.membership;
+    async fn reload_routes(&mut self, from: Option<String>) -> Option<()> {
+        let membership = &self.delivery.membership;
         let roster = membership.roster();
         let routes =
             read(membership, move |replica: &Replica| Routes::read(replica, &roster)).await?;
-        self.lanes.retain(|path, _| routes.target(path).is_some());
+        self.queues.retain(|path, _| routes.target(path).is_some());
         for path in routes.0.keys().filter(|path| routes.target(path).is_some()) {
-            if self.lanes.contains_key(path) {
+            if self.queues.contains_key(path) {
                 continue;
             }
-            let kept: Option<(DataCenterId, Vec<Notification>)> = self.records.of(path).await;
+            let kept: Option<(DataCenterId, Vec<Notification>)> = self.records.load(path).await;
             let kept = kept.filter(|(datacenter, _)| *datacenter == membership.datacenter);
             let mut outbox = Outbox::new(membership.me);
             for notification in kept.into_iter().flat_map(|(_, waiting)| waiting) {
-                outbox.keep(notification, self.node.now());
+                outbox.enqueue(notification, self.node.now());
             }
-            self.lanes.insert(
+            self.queues.insert(
                 path.clone(),
-                Lane { saved: waiting(&outbox), outbox, failure: None, tried: Duration::ZERO },
+                TargetQueue {
+                    saved: queued_ids(&outbox),
+                    outbox,
+                    failure: None,
+                    tried: Duration::ZERO,
+                },
             );
         }
-        self.records.retain(self.lanes.keys()).await;
+        self.records.retain(self.queues.keys()).await;
         if routes.matchers().next().is_none() {
             self.events = None;
         } else if self.events.is_none() {
-            self.events = Some(self.node.happenings().follow(from.as_deref(), true).ok()?.next);
+            self.events = Some(self.node.events().follow(from.as_deref(), true).ok()?.next);
         }
         self.routes = Arc::new(routes);
         Some(())
     }
 
-    async fn see(&mut self, Numbered { thing: event, at_ms, .. }: Numbered<Happening>) {
-        let Happening { kind, node, message, data } = &event;
-        let membership = &self.courier.membership;
+    async fn on_event(&mut self, FeedEntry { thing: event, at_ms, .. }: FeedEntry<FeedEvent>) {
+        let FeedEvent { kind, node, message, data } = &event;
+        let membership = &self.delivery.membership;
         let about = node.as_deref().and_then(|name| Some(membership.roster().holder_of(name)?.id));
         if about.is_some_and(|node| membership.marks().maintenance(&node).is_some())
             && is_expected_in_maintenance(kind, data)
         {
             return;
         }
-        let Some(seen) = self.witness.see(kind, node.as_deref(), message, data, at_ms) else {
+        let Some(seen) = self.witness.observe(kind, node.as_deref(), message, data, at_ms) else {
             return;
         };
         if let ("alive", Some(Ok(back))) = (*kind, data["id"].as_str().map(str::parse)) {
             // The member is catching up, and would otherwise send duplicates of what happened while
             // it was offline.
-            for (target, lane) in &self.lanes {
-                self.tell_sent([back], target, lane.outbox.sent_here());
+            for (target, queue) in &self.queues {
+                self.announce_sent([back], target, queue.outbox.sent_here());
             }
         }
         // The patterns come from the settings, so matching may be slow.
         let (routes, one) = (self.routes.clone(), seen.clone());
-        let targets = spawn_blocking(move || routes.of(&one)).await.unwrap_or_default();
-        for (target, lane) in &mut self.lanes {
+        let targets = spawn_blocking(move || routes.targets_for(&one)).await.unwrap_or_default();
+        for (target, queue) in &mut self.queues {
             // Do not notify a target of its own failure from every node that tried it.
-            let is_own = *kind == NoticeKind::Notify.word()
-                && (lane.failure.is_some() || data["notice"] != "begins");
+            let is_own = *kind == NoticeKind::Notify.as_str()
+                && (queue.failure.is_some() || data["notice"] != "begins");
             // If the member restarted, it really was down, so the notification is not withdrawn.
-            let is_withdrawn = data["restarted"] != true && lane.outbox.withdraw(&seen);
+            let is_withdrawn = data["restarted"] != true && queue.outbox.withdraw(&seen);
             if !is_withdrawn && targets.contains(target) && !is_own {
-                lane.outbox.keep(seen.clone(), self.node.now());
+                queue.outbox.enqueue(seen.clone(), self.node.now());
             }
         }
     }
 
-    fn hear(&mut self, Message { from, bytes }: &Message) {
-        let (now, roster) = (self.node.now(), self.courier.membership.roster());
-        if self.lanes.is_empty() || !roster.is_current(from) {
+    fn on_message(&mut self, Message { from, bytes }: &Message) {
+        let (now, roster) = (self.node.now(), self.delivery.membership.roster());
+        if self.queues.is_empty() || !roster.is_current(from) {
             return;
         }
-        let allowance = self.allowances.entry(*from).or_insert(Bucket::full(PIECES, now.mono));
-        allowance.refill(PIECES, now.mono);
-        if !allowance.take() {
+        let bucket = self.buckets.entry(*from).or_insert(TokenBucket::full(RATE_LIMIT, now.mono));
+        bucket.refill(RATE_LIMIT, now.mono);
+        if !bucket.take() {
             return;
         }
-        allowance.owe(bytes.len() / PIECE_BYTES);
+        bucket.take_with_debt(bytes.len() / BYTES_PER_TOKEN);
         let Ok(Dispatch { target, offered, sent }) = Dispatch::decode(bytes) else { return };
-        let Some((target, lane)) = self.lanes.iter_mut().find(|(path, _)| name_of(path) == target)
+        let Some((target, queue)) =
+            self.queues.iter_mut().find(|(path, _)| target_name(path) == target)
         else {
             return;
         };
         if !sent.is_empty() {
-            lane.outbox.hear(&sent, now);
-            lane.failure = None;
+            queue.outbox.on_delivered(&sent, now);
+            queue.failure = None;
         }
-        let sends = |fields| is_for(fields, &roster, &self.node.id());
+        let sends = |fields| applies_to(fields, &roster, &self.node.id());
         if !offered.is_empty() && self.routes.target(target).is_some_and(sends) {
-            let (known, target) = (lane.outbox.take(*from, offered, now), target.clone());
-            self.tell_sent([*from], &target, known);
+            let (known, target) = (queue.outbox.accept_offer(*from, offered, now), target.clone());
+            self.announce_sent([*from], &target, known);
         }
     }
 
     /// Sends the offers and deliveries that are due for each target.
     fn step(&mut self) {
-        let (now, membership) = (self.node.now(), &self.courier.membership);
+        let (now, membership) = (self.node.now(), &self.delivery.membership);
         let (roster, mut given_up) = (membership.roster(), 0);
         let is_alone = || membership.members.alive().is_empty() && roster.count() > 2;
-        for (target, lane) in &mut self.lanes {
+        for (target, queue) in &mut self.queues {
             let Some(fields) = self.routes.target(target) else { continue };
             let senders = || {
                 let living = membership.members.alive().into_iter().chain([membership.me]);
-                ranked(name_of(target), living.filter(|node| is_for(fields, &roster, node)))
+                rank_senders(
+                    target_name(target),
+                    living.filter(|node| applies_to(fields, &roster, node)),
+                )
             };
-            if lane.outbox.deadline().is_some_and(|at| at <= now.mono) && is_alone() {
-                lane.outbox.doubt();
+            if queue.outbox.deadline().is_some_and(|at| at <= now.mono) && is_alone() {
+                queue.outbox.mark_isolated();
             }
-            while let Some(step) = lane.outbox.step(now, senders) {
+            while let Some(step) = queue.outbox.step(now, senders) {
                 match step {
                     Step::Offer(sender, offered) => {
-                        let offer =
-                            Dispatch { target: name_of(target).into(), offered, sent: Vec::new() };
+                        let offer = Dispatch {
+                            target: target_name(target).into(),
+                            offered,
+                            sent: Vec::new(),
+                        };
                         membership.mesh.send_message(
                             sender,
                             StreamKind::Notify,
@@ -269,59 +281,62 @@ impl Notifier {
                         );
                     }
                     Step::Send(batch) => {
-                        let letter = |(witness, notification)| Letter {
+                        let letter = |(witness, notification)| NotificationMessage {
                             datacenter: roster.datacenter_name.clone(),
                             witness: roster.name_of(&witness),
                             notification,
                         };
-                        let letters: Vec<_> = batch.into_iter().map(letter).collect();
-                        let (courier, to) = (self.courier.clone(), target.clone());
+                        let messages: Vec<_> = batch.into_iter().map(letter).collect();
+                        let (target_sender, to) = (self.delivery.clone(), target.clone());
                         self.deliveries.spawn(async move {
-                            (to.clone(), courier.deliver(&to, &letters).await)
+                            (to.clone(), target_sender.deliver(&to, &messages).await)
                         });
                     }
                 }
             }
-            if lane.failure_ends().is_some_and(|at| at <= now.mono) {
-                lane.failure = None;
+            if queue.failure_expiry().is_some_and(|at| at <= now.mono) {
+                queue.failure = None;
             }
-            given_up += lane.outbox.take_given_up();
+            given_up += queue.outbox.take_given_up();
         }
-        self.lose(given_up);
+        self.record_dropped(given_up);
     }
 
-    fn settle(&mut self, target: &Path, Delivery { sent, failure }: Delivery) {
-        let Some(lane) = self.lanes.get_mut(target) else { return };
-        lane.outbox.tried(&sent, self.node.now());
-        if let Some(why) = failure.as_ref().filter(|_| lane.failure != failure) {
+    fn on_delivery(&mut self, target: &Path, DeliveryResult { sent, failure }: DeliveryResult) {
+        let Some(queue) = self.queues.get_mut(target) else { return };
+        queue.outbox.on_send_result(&sent, self.node.now());
+        if let Some(why) = failure.as_ref().filter(|_| queue.failure != failure) {
             warn!("{target}: {why}");
         }
-        (lane.failure, lane.tried) = (failure, self.node.now().mono);
-        self.shown.send_modify(|shown| shown.counts.sent += sent.len() as u64);
-        self.tell_sent(self.courier.membership.members.reached(), target, sent);
+        (queue.failure, queue.tried) = (failure, self.node.now().mono);
+        self.status.send_modify(|shown| shown.counts.sent += sent.len() as u64);
+        self.announce_sent(self.delivery.membership.members.reachable(), target, sent);
     }
 
-    fn tell_sent(
+    fn announce_sent(
         &self,
         members: impl IntoIterator<Item = NodeId>,
         target: &Path,
         sent: Vec<EventId>,
     ) {
         if !sent.is_empty() {
-            let told = Dispatch { target: name_of(target).into(), offered: Vec::new(), sent };
-            let told = bytes::Bytes::from(told.encode());
+            let announcement =
+                Dispatch { target: target_name(target).into(), offered: Vec::new(), sent };
+            let announcement = bytes::Bytes::from(announcement.encode());
             for member in members {
-                self.node.mesh().send_message(member, StreamKind::Notify, told.clone());
+                self.node.mesh().send_message(member, StreamKind::Notify, announcement.clone());
             }
         }
     }
 
-    fn lose(&self, count: u64) {
+    fn record_dropped(&self, count: u64) {
         if count > 0 {
-            self.shown.send_modify(|shown| shown.counts.given_up += count);
-            if let Some(repeated) = self.losses.come(()) {
-                warn!("notifications were dropped because there were too many or they were too \
-                     old{repeated}");
+            self.status.send_modify(|shown| shown.counts.given_up += count);
+            if let Some(repeated) = self.losses.record(()) {
+                warn!(
+                    "notifications were dropped because there were too many or they were too \
+                     old{repeated}"
+                );
             }
         }
     }
@@ -330,35 +345,36 @@ impl Notifier {
     /// again.
     async fn save(&mut self) -> Option<Duration> {
         let (now, due) = (self.node.now().mono, self.next_save);
-        for (target, lane) in &mut self.lanes {
-            let waiting = waiting(&lane.outbox);
-            if waiting == lane.saved {
+        for (target, queue) in &mut self.queues {
+            let waiting = queued_ids(&queue.outbox);
+            if waiting == queue.saved {
                 continue;
             }
             if now < due {
                 return Some(due);
             }
             self.records
-                .keep(target, &(self.courier.membership.datacenter, lane.outbox.waiting()))
+                .save(target, &(self.delivery.membership.datacenter, queue.outbox.waiting()))
                 .await;
-            (lane.saved, self.next_save) = (waiting, now + SAVE_EVERY);
+            (queue.saved, self.next_save) = (waiting, now + SAVE_INTERVAL);
         }
         None
     }
 
     /// Publishes the status of each target and matcher to the API and to the other members.
-    fn show(&self) {
+    fn publish_status(&self) {
         let (mut uses, mut failing, mut all) = (BTreeMap::new(), None, 0);
         for (path, (stamp, route)) in &self.routes.0 {
-            let lane = self.lanes.get(path);
-            let waiting = lane.map_or(0, |lane| lane.outbox.waiting().len());
+            let queue = self.queues.get(path);
+            let waiting = queue.map_or(0, |queue| queue.outbox.waiting().len());
             let failure = match route {
                 Route::Refused(why) => Some(why.clone()),
                 Route::Withheld(_, error) => Some(error.to_string()),
-                _ => lane.and_then(|lane| lane.failure.clone()),
+                _ => queue.and_then(|queue| queue.failure.clone()),
             };
             failing = failing.or(failure.as_ref().map(|_| path));
-            let is_unused = lane.is_some() && !self.routes.matchers().any(|one| names(one, path));
+            let is_unused =
+                queue.is_some() && !self.routes.matchers().any(|one| routes_to(one, path));
             let why = failure
                 .or_else(|| {
                     (waiting > 0).then(|| format!("notifications wait to be sent: {waiting}"))
@@ -371,10 +387,10 @@ impl Notifier {
             );
             all += waiting;
         }
-        self.shown.send_modify(|shown| (shown.uses, shown.counts.waiting) = (uses, all));
+        self.status.send_modify(|shown| (shown.uses, shown.counts.waiting) = (uses, all));
         let state = failing.map(|path| {
             let hint = format!("`peerage settings status {path}` shows why");
-            State::new(format!("notifications do not get through: {path} failed"), hint)
+            NoticeText::new(format!("notifications do not get through: {path} failed"), hint)
         });
         self.node.notices().set(NoticeKind::Notify, state);
     }
@@ -382,15 +398,15 @@ impl Notifier {
 
 impl Drop for Notifier {
     fn drop(&mut self) {
-        self.shown.send_modify(|shown| (shown.uses, shown.counts.waiting) = Default::default());
+        self.status.send_modify(|shown| (shown.uses, shown.counts.waiting) = Default::default());
     }
 }
 
-fn waiting(outbox: &Outbox) -> Vec<EventId> {
+fn queued_ids(outbox: &Outbox) -> Vec<EventId> {
     outbox.waiting().iter().map(|one| one.id).collect()
 }
 
-async fn next<T>(events: &mut Option<mpsc::Receiver<T>>) -> Option<T> {
+async fn recv_or_pend<T>(events: &mut Option<mpsc::Receiver<T>>) -> Option<T> {
     match events {
         Some(events) => events.recv().await,
         None => pending().await,

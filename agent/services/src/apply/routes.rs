@@ -6,9 +6,9 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::approval::{self, UnapprovedError};
 use peerage_model::notify::{Matcher, Notification, SECTION};
-use peerage_model::settings::{TYPE, for_programs, typed};
+use peerage_model::settings::{TYPE, deserialize_document, for_programs};
 
-use super::sheet::Fields;
+use super::snapshot::Fields;
 
 /// Maximum number of targets and matchers in use. Otherwise any user who can write settings could
 /// create an unbounded number.
@@ -40,7 +40,7 @@ impl Routes {
                 _ if nth == DOCUMENTS_MAX => Route::Refused(format!(
                     "only the first {DOCUMENTS_MAX} targets and matchers are used"
                 )),
-                Some(name) if name == "matcher" => typed(path.as_str(), fields)
+                Some(name) if name == "matcher" => deserialize_document(path.as_str(), fields)
                     .and_then(Matcher::checked)
                     .map_or_else(Route::Refused, Route::Matcher),
                 _ => match approval::check(replica, path) {
@@ -69,18 +69,22 @@ impl Routes {
     }
 
     /// Returns the targets to which a notification is routed.
-    pub(super) fn of(&self, notification: &Notification) -> Vec<Path> {
+    pub(super) fn targets_for(&self, notification: &Notification) -> Vec<Path> {
         let matching: Vec<_> = self.matchers().filter(|one| one.matches(notification)).collect();
-        self.0.keys().filter(|path| matching.iter().any(|one| names(one, path))).cloned().collect()
+        self.0
+            .keys()
+            .filter(|path| matching.iter().any(|one| routes_to(one, path)))
+            .cloned()
+            .collect()
     }
 }
 
 /// Returns whether a matcher routes to this target.
-pub(super) fn names(matcher: &Matcher, target: &Path) -> bool {
-    matcher.targets.iter().any(|name| name == name_of(target))
+pub(super) fn routes_to(matcher: &Matcher, target: &Path) -> bool {
+    matcher.targets.iter().any(|name| name == target_name(target))
 }
 
 /// Returns a target's name as used in matchers and in messages between members.
-pub(super) fn name_of(target: &Path) -> &str {
+pub(super) fn target_name(target: &Path) -> &str {
     target.as_str().strip_prefix(SECTION).unwrap_or_default()
 }

@@ -5,85 +5,90 @@ use std::collections::BTreeMap;
 
 use peerage_cluster::roster::{HostKey, member_path};
 use peerage_crdt::{Actor, Path, Replica};
-use peerage_model::hands::{Followed, Request};
+use peerage_model::helper::{HostConfigKind, Request};
 use peerage_model::settings::for_node;
 use peerage_node::membership::Membership;
 
-use super::due::read;
-use super::ground::Ground;
-use super::records::digest;
-use super::standing::Standing;
+use super::checkpoint::digest;
+use super::context::ApplyContext;
+use super::queue::read;
+use super::status::ConsumerStatus;
 
 /// Path of OpenSSH's public host key.
 const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
 
 /// Returns the path of a section's consumer: the section's own path, or an unused path below it.
-pub(super) fn path_of(followed: Followed) -> Path {
+pub(super) fn consumer_path(followed: HostConfigKind) -> Path {
     let (section, name) = (followed.section(), followed.name());
     let path = if section == name { name.to_owned() } else { format!("{section}/{name}") };
     path.parse().expect("these words are a path")
 }
 
 /// Returns whether the document at `path` belongs to the section.
-pub(super) fn heeds(followed: Followed, path: &Path) -> bool {
+pub(super) fn watches(followed: HostConfigKind, path: &Path) -> bool {
     let rest = path.as_str().strip_prefix(followed.section());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Applies the section's current settings to the host.
-pub(super) async fn give(
-    followed: Followed,
+pub(super) async fn apply(
+    followed: HostConfigKind,
     me: &Path,
-    ground: &Ground,
-) -> Result<Standing, String> {
-    let (roster, node) = (ground.membership.roster(), ground.membership.me);
+    context: &ApplyContext,
+) -> Result<ConsumerStatus, String> {
+    let (roster, node) = (context.membership.roster(), context.membership.me);
     let members = roster.clone();
     let look = move |replica: &Replica| {
         let (mut latest, mut fields) = (None, BTreeMap::new());
-        let own = replica.kept_documents(followed.section());
-        for (path, document) in own.filter(|(path, _)| heeds(followed, path)) {
+        let own = replica.stored_documents(followed.section());
+        for (path, document) in own.filter(|(path, _)| watches(followed, path)) {
             latest = latest.max(document.stamp());
             let own = for_node(path, document, &roster, &node).filter(|_| document.exists());
             fields.extend(own.map(|own| (path.to_string(), own)));
         }
         (latest, fields)
     };
-    let (latest, documents) = read(&ground.membership, look).await.ok_or("the agent is stopping")?;
-    let last: Option<String> = ground.records.of(me).await;
+    let (latest, documents) =
+        read(&context.membership, look).await.ok_or("the agent is stopping")?;
+    let last: Option<String> = context.records.load(me).await;
     if documents.get(followed.section()).is_some_and(BTreeMap::is_empty) {
         let unfit = "its document does not fit its section, so the host stays as it is";
-        return if last.is_some() { Err(unfit.to_owned()) } else { Ok(Standing::Off(None)) };
+        return if last.is_some() { Err(unfit.to_owned()) } else { Ok(ConsumerStatus::Off(None)) };
     }
-    let texts = followed.texts(&documents, &members);
+    let texts = followed.render(&documents, &members);
     let Some(texts) = texts.filter(|texts| last.is_some() || !texts.is_empty()) else {
-        return Ok(Standing::Off(None));
+        return Ok(ConsumerStatus::Off(None));
     };
-    if followed == Followed::KnownHosts && !texts.is_empty() {
-        publish_host_key(&ground.membership).await?;
+    if followed == HostConfigKind::KnownHosts && !texts.is_empty() {
+        publish_host_key(&context.membership).await?;
     }
     let digest = digest(texts.iter().flat_map(|text| [text.name.as_str(), text.text.as_str()]));
     let is_known = last.as_ref() == Some(&digest);
     if !is_known && last.is_some() {
         // An empty checkpoint still records that there may be something to remove.
-        ground.records.keep(me, &String::new()).await;
+        context.records.save(me, &String::new()).await;
     }
     let (section, table) = (followed.name().to_owned(), format!("follow.{}", followed.name()));
-    match ground.hands.follow(&Request::Follow { section, texts, is_known }, &table).await {
-        Ok(off @ Some(_)) => Ok(Standing::Off(off)),
+    match context
+        .helper
+        .request_if_enabled(&Request::Follow { section, texts, is_known }, &table)
+        .await
+    {
+        Ok(off @ Some(_)) => Ok(ConsumerStatus::Off(off)),
         Ok(None) => {
             if !is_known {
-                ground.records.keep(me, &digest).await;
+                context.records.save(me, &digest).await;
             }
             match documents.iter().find(|(_, fields)| fields.is_empty()) {
                 Some((unfit, _)) => {
                     Err(format!("{unfit} does not fit its section, and is left out"))
                 }
-                None => Ok(Standing::Done(latest)),
+                None => Ok(ConsumerStatus::Done(latest)),
             }
         }
         Err(why) => {
             // A failed command must run again, even if the files are already up to date.
-            ground.records.keep(me, &String::new()).await;
+            context.records.save(me, &String::new()).await;
             Err(why)
         }
     }
@@ -95,7 +100,7 @@ async fn publish_host_key(membership: &Membership) -> Result<(), String> {
     let key = tokio::fs::read_to_string(HOST_KEY).await.ok().and_then(|line| HostKey::read(&line));
     let published = membership.roster().member(&membership.me).and_then(|me| me.host_key);
     let Some(key) = key.filter(|key| published != Some(*key)) else { return Ok(()) };
-    let (record, edit) = (member_path(&membership.me), key.publishing(rand::random()));
+    let (record, edit) = (member_path(&membership.me), key.publish_edit(rand::random()));
     let written = membership.replica.write(record, edit, Actor::agent(), false).await;
     written
         .map(drop)

@@ -9,25 +9,25 @@ use std::time::Duration;
 use peerage_cluster::roster::{self, Roster};
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::approval;
-use peerage_model::hands::{NewFile, Request};
+use peerage_model::helper::{NewFile, Request};
 use peerage_model::settings::for_programs;
 use peerage_types::address::Address;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::due::{BATCH_MAX, read};
-use super::ground::Ground;
-use super::records::digest;
-use super::rendering::{Job, Member, Need, Rendered, render};
-use super::sheet::{Fields, Sheet, json};
+use super::checkpoint::digest;
+use super::context::ApplyContext;
+use super::queue::{BATCH_MAX, read};
+use super::render::{RenderJob, RenderOutcome, TemplateDependency, TemplateMember, render};
+use super::snapshot::{DocumentSnapshot, Fields, to_json};
 
 /// Maximum number of individual dependencies of a template. A template that needs more can read all
 /// documents below a path.
-const NEEDS_MAX: usize = 100;
+const DEPENDENCIES_MAX: usize = 100;
 
 /// Maximum size of the settings that a template reads, in bytes of JSON.
-const READ_MAX: usize = 8 * 1024 * 1024;
+const INPUT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Time that a consumer whose document has changed waits to be replaced.
 const REPLACED_WITHIN: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ const MODE_WITH_SECRETS: &str = "0600";
 
 /// The fields of a template document.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(super) struct Said {
+pub(super) struct TemplateSpec {
     text: String,
     file: PathBuf,
     mode: Option<String>,
@@ -51,7 +51,7 @@ pub(super) struct Said {
     reload: Option<String>,
 }
 
-impl Said {
+impl TemplateSpec {
     /// Returns whether this is still the stored version of the document. An approval covers only
     /// the stored version.
     fn is_stored(&self, replica: &Replica, path: &Path, roster: &Roster) -> bool {
@@ -64,89 +64,93 @@ impl Said {
 /// A configured template.
 #[derive(Debug)]
 pub(super) struct Template {
-    said: Said,
+    spec: TemplateSpec,
     /// The dependencies of the last render.
-    needs: Mutex<BTreeSet<Need>>,
+    needs: Mutex<BTreeSet<TemplateDependency>>,
     has_failed: AtomicBool,
 }
 
 /// The fields of the documents that a template depends on, by path.
-type Documents = BTreeMap<String, Fields>;
+type TemplateInputs = BTreeMap<String, Fields>;
 
 impl Template {
-    pub(super) fn new(said: Said) -> Self {
-        Self { said, needs: Mutex::default(), has_failed: false.into() }
+    pub(super) fn new(spec: TemplateSpec) -> Self {
+        Self { spec, needs: Mutex::default(), has_failed: false.into() }
     }
 
     /// Returns whether the template depends on the document at `path`.
-    pub(super) fn heeds(&self, path: &Path) -> bool {
-        self.needs().iter().any(|need| need.is_of(path))
+    pub(super) fn watches(&self, path: &Path) -> bool {
+        self.lock_needs().iter().any(|need| need.covers(path))
     }
 
     /// Returns the path of the generated file.
-    pub(super) fn place(&self) -> String {
-        self.said.file.display().to_string()
+    pub(super) fn destination(&self) -> String {
+        self.spec.file.display().to_string()
     }
 
     /// Renders and installs the file. Returns the latest stamp among its inputs.
-    pub(super) async fn give(&self, me: &Path, ground: &Ground) -> Result<Option<Stamp>, String> {
+    pub(super) async fn apply(
+        &self,
+        me: &Path,
+        context: &ApplyContext,
+    ) -> Result<Option<Stamp>, String> {
         // Start without dependencies after a failure: the old ones may be too large and no longer
         // needed.
         let needs = if self.has_failed.swap(true, Relaxed) {
             BTreeSet::new()
         } else {
-            self.needs().clone()
+            self.lock_needs().clone()
         };
-        let (text, latest) = self.text(me, needs, ground).await?;
+        let (text, latest) = self.render_text(me, needs, context).await?;
         self.has_failed.store(false, Relaxed);
-        let (said, has_secrets) = (&self.said, !self.said.secrets.is_empty());
+        let (spec, has_secrets) = (&self.spec, !self.spec.secrets.is_empty());
         let mode =
-            said.mode.as_deref().unwrap_or(if has_secrets { MODE_WITH_SECRETS } else { MODE });
+            spec.mode.as_deref().unwrap_or(if has_secrets { MODE_WITH_SECRETS } else { MODE });
         let file = NewFile {
-            path: said.file.clone(),
+            path: spec.file.clone(),
             text,
             mode: u32::from_str_radix(mode, 8)
                 .map_err(|_| format!("{mode} is not a valid file mode"))?,
-            owner: said.owner.clone(),
-            group: said.group.clone(),
+            owner: spec.owner.clone(),
+            group: spec.group.clone(),
             has_secrets,
-            check: said.check.clone(),
+            check: spec.check.clone(),
         };
         let whole = serde_json::to_string(&file).map_err(|error| error.to_string())?;
-        let digest = digest([whole.as_str(), said.reload.as_deref().unwrap_or_default()]);
-        let last: Option<String> = ground.records.of(me).await;
+        let digest = digest([whole.as_str(), spec.reload.as_deref().unwrap_or_default()]);
+        let last: Option<String> = context.records.load(me).await;
         let is_known = last.as_ref() == Some(&digest);
-        if is_known && !ground.hands.ask(&Request::Compare(file.clone())).await? {
+        if is_known && !context.helper.request(&Request::Compare(file.clone())).await? {
             return Ok(latest);
         }
         // If the agent stops before the reload finishes, the next run repeats everything.
         if last.is_some() {
-            ground.records.forget(me).await;
+            context.records.remove(me).await;
         }
-        let written = ground.hands.verdict(&Request::Write(file)).await?;
+        let written = context.helper.request_outcome(&Request::Write(file)).await?;
         if let (Err(_), Some(last)) = (&written, &last) {
             // The file is unchanged, so reverting the setting needs no reload.
-            ground.records.keep(me, last).await;
+            context.records.save(me, last).await;
         }
         let is_changed = written?;
         // Without a checkpoint, an earlier run may have been interrupted before the reload.
-        if let Some(reload) = said.reload.as_ref().filter(|_| is_changed || last.is_none()) {
-            let (command, input, loads) = (reload.clone(), String::new(), Some(said.file.clone()));
-            ground.hands.ask(&Request::Run { command, input, has_secrets, loads }).await?;
+        if let Some(reload) = spec.reload.as_ref().filter(|_| is_changed || last.is_none()) {
+            let (command, input, loads) = (reload.clone(), String::new(), Some(spec.file.clone()));
+            context.helper.request(&Request::Run { command, input, has_secrets, loads }).await?;
         }
-        ground.records.keep(me, &digest).await;
+        context.records.save(me, &digest).await;
         Ok(latest)
     }
 
     /// Renders the file. Returns its contents and the latest stamp among its inputs.
-    async fn text(
+    async fn render_text(
         &self,
         me: &Path,
-        mut needs: BTreeSet<Need>,
-        ground: &Ground,
+        mut needs: BTreeSet<TemplateDependency>,
+        context: &ApplyContext,
     ) -> Result<(String, Option<Stamp>), String> {
-        let roster = ground.membership.roster();
-        let member = |member: &roster::Member| Member {
+        let roster = context.membership.roster();
+        let member = |member: &roster::Member| TemplateMember {
             name: member.name.clone(),
             id: member.id.to_string(),
             addresses: member.addresses.iter().map(Address::host).collect(),
@@ -155,97 +159,105 @@ impl Template {
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         loop {
             // Register the dependencies first, so that any later change triggers another run.
-            self.needs().extend(needs.iter().cloned());
+            self.lock_needs().extend(needs.iter().cloned());
             // Render one template at a time, because each may read a lot of data.
-            let turn = ground.rendering.lock().await;
-            let (documents, latest) = self.look(me, &needs, ground).await?;
-            let job = Job {
+            let turn = context.rendering.lock().await;
+            let (documents, latest) = self.read_inputs(me, &needs, context).await?;
+            let job = RenderJob {
                 name: me.to_string(),
-                text: self.said.text.clone(),
+                text: self.spec.text.clone(),
                 needs: needs.clone(),
                 documents,
                 members: members.clone(),
-                node: roster.member(&ground.membership.me).map(member),
-                has_secrets: !self.said.secrets.is_empty(),
+                node: roster.member(&context.membership.me).map(member),
+                has_secrets: !self.spec.secrets.is_empty(),
             };
             let rendered = render(&job).await;
             drop(turn);
             match rendered.map_err(|error| format!("it cannot be rendered: {error}"))? {
-                Rendered::Text { text, needs } => {
-                    *self.needs() = needs;
+                RenderOutcome::Text { text, needs } => {
+                    *self.lock_needs() = needs;
                     return Ok((text, latest));
                 }
-                Rendered::Wrong(why) => return Err(why),
-                Rendered::Needs(_) if needs.len() >= NEEDS_MAX => {
+                RenderOutcome::Wrong(why) => return Err(why),
+                RenderOutcome::Needs(_) if needs.len() >= DEPENDENCIES_MAX => {
                     return Err(format!(
-                        "it reads more than {NEEDS_MAX} documents one by one: `settings(\"storage\")` has all \
+                        "it reads more than {DEPENDENCIES_MAX} documents one by one: `settings(\"storage\")` has all \
                          below storage"
                     ));
                 }
-                Rendered::Needs(need) => drop(needs.insert(need)),
+                RenderOutcome::Needs(need) => drop(needs.insert(need)),
             }
         }
     }
 
     /// Reads the documents in batches, because the agent does nothing else during a query. A change
     /// between two batches triggers another run.
-    async fn look(
+    async fn read_inputs(
         &self,
         me: &Path,
-        needs: &BTreeSet<Need>,
-        ground: &Ground,
-    ) -> Result<(Documents, Option<Stamp>), String> {
+        needs: &BTreeSet<TemplateDependency>,
+        context: &ApplyContext,
+    ) -> Result<(TemplateInputs, Option<Stamp>), String> {
         let needs = needs.clone();
         let named = move |replica: &Replica| {
             let mut named = BTreeSet::new();
             for need in &needs {
-                let below = replica.kept_documents(&need.path).map(|(path, _)| path);
-                named.extend(below.filter(|path| need.is_of(path)).cloned());
+                let below = replica.stored_documents(&need.path).map(|(path, _)| path);
+                named.extend(below.filter(|path| need.covers(path)).cloned());
             }
             named
         };
-        let named = read(&ground.membership, named).await.ok_or("the agent is stopping")?;
-        let (mut documents, mut latest, mut bytes) = (Documents::new(), None, 0);
+        let named = read(&context.membership, named).await.ok_or("the agent is stopping")?;
+        let (mut documents, mut latest, mut bytes) = (TemplateInputs::new(), None, 0);
         for batch in Vec::from_iter(named).chunks(BATCH_MAX) {
-            let (batch, roster) = (batch.to_vec(), ground.membership.roster());
-            let (said, me) = (self.said.clone(), me.clone());
+            let (batch, roster) = (batch.to_vec(), context.membership.roster());
+            let (spec, me) = (self.spec.clone(), me.clone());
             let look = move |replica: &Replica| {
-                let secrets = &said.secrets;
+                let secrets = &spec.secrets;
                 if !secrets.is_empty() {
-                    if !said.is_stored(replica, &me, &roster) {
+                    if !spec.is_stored(replica, &me, &roster) {
                         return Ok(None);
                     }
                     approval::check(replica, &me).map_err(|error| error.to_string())?;
                 }
                 let look = |path: &Path| {
-                    let sheet = Sheet::of(replica, path, &roster, secrets.contains(path.as_str()));
+                    let snapshot = DocumentSnapshot::read(
+                        replica,
+                        path,
+                        &roster,
+                        secrets.contains(path.as_str()),
+                    );
                     let stamp = replica.document(path).and_then(|document| document.stamp());
-                    (path.to_string(), stamp, sheet)
+                    (path.to_string(), stamp, snapshot)
                 };
                 Ok::<_, String>(Some(batch.iter().map(look).collect::<Vec<_>>()))
             };
-            let sheets = read(&ground.membership, look).await.ok_or("the agent is stopping")??;
-            let Some(sheets) = sheets else {
+            let snapshots =
+                read(&context.membership, look).await.ok_or("the agent is stopping")??;
+            let Some(snapshots) = snapshots else {
                 // Wait to be replaced by the consumer of the new version, so that no failure is
                 // reported.
                 sleep(REPLACED_WITHIN).await;
                 return Err("it was changed while it was rendered".to_owned());
             };
-            for (path, stamp, sheet) in sheets {
+            for (path, stamp, snapshot) in snapshots {
                 latest = latest.max(stamp);
-                if let Some(sheet) = sheet.map_err(|why| format!("{path}: {why}"))? {
-                    bytes += json(&sheet.open).len();
-                    if bytes > READ_MAX {
-                        return Err(format!("it reads more than {READ_MAX} bytes of settings"));
+                if let Some(snapshot) = snapshot.map_err(|why| format!("{path}: {why}"))? {
+                    bytes += to_json(&snapshot.open).len();
+                    if bytes > INPUT_BYTES_MAX {
+                        return Err(format!(
+                            "it reads more than {INPUT_BYTES_MAX} bytes of settings"
+                        ));
                     }
-                    documents.insert(path, sheet.whole.unwrap_or(sheet.open));
+                    documents.insert(path, snapshot.whole.unwrap_or(snapshot.open));
                 }
             }
         }
         Ok((documents, latest))
     }
 
-    fn needs(&self) -> MutexGuard<'_, BTreeSet<Need>> {
+    fn lock_needs(&self) -> MutexGuard<'_, BTreeSet<TemplateDependency>> {
         self.needs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

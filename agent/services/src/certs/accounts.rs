@@ -9,23 +9,23 @@ use std::time::Duration;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Actor, Edit, Field, Path, Replica};
 use peerage_model::approval::{Author, record_edits};
-use peerage_model::certs::{ACCOUNTS, Account, Catalog, Errand, KeyType};
+use peerage_model::certs::{ACCOUNTS, Account, CaRequestKind, Catalog, KeyType};
 use peerage_model::settings::is_secret;
-use peerage_node::replica::{Acknowledged, Edits};
+use peerage_node::replica::{AcknowledgedWrite, Edits};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use super::{Office, x509};
-use crate::acme::{AccountKey, AcmeError, Binding, Client};
+use super::{CertContext, x509};
+use crate::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
 
 /// Timeout for the online members' receipts during a rollover. The next constant is the timeout for
 /// open orders to finish.
-const RECEIPTS_MAX: Duration = Duration::from_secs(10);
-const ORDERS_MAX: Duration = Duration::from_secs(90);
+const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
+const OPEN_ORDERS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// An error from an operation with a CA.
 #[derive(Debug, thiserror::Error)]
-pub enum Unsettled {
+pub enum OrderError {
     /// The request to the CA failed.
     #[error(transparent)]
     Ca(#[from] AcmeError),
@@ -34,26 +34,26 @@ pub enum Unsettled {
     Here(String),
 }
 
-impl From<String> for Unsettled {
-    fn from(words: String) -> Self {
-        Self::Here(words)
+impl From<String> for OrderError {
+    fn from(message: String) -> Self {
+        Self::Here(message)
     }
 }
 
-impl From<Unsettled> for String {
-    fn from(error: Unsettled) -> Self {
+impl From<OrderError> for String {
+    fn from(error: OrderError) -> Self {
         error.to_string()
     }
 }
 
-impl Office {
+impl CertContext {
     /// Decrypts the key of an account.
     pub async fn account_key(&self, name: &str, account: &Account) -> Result<AccountKey, String> {
-        AccountKey::read(&self.secret(&path(name), "key", account.key.as_ref()).await?)
+        AccountKey::read(&self.decrypt_secret(&path(name), "key", account.key.as_ref()).await?)
     }
 
     /// Opens a session with an account's CA.
-    pub async fn client(&self, name: &str) -> Result<Client, Unsettled> {
+    pub async fn client(&self, name: &str) -> Result<Client, OrderError> {
         let account = self.account(name)?;
         self.client_with(name, &account, self.account_key(name, &account).await?).await
     }
@@ -63,7 +63,7 @@ impl Office {
         name: &str,
         account: &Account,
         key: AccountKey,
-    ) -> Result<Client, Unsettled> {
+    ) -> Result<Client, OrderError> {
         let (own, seen) = (name.to_owned(), account.clone());
         let is_current =
             move |now: &Catalog| now.account(&own).is_ok_and(|now| has_same_ca(now, &seen));
@@ -76,39 +76,40 @@ impl Office {
 
     /// Completes an account's pending registration and key rollover, unless the CA has requested a
     /// pause.
-    pub async fn settle(&self, name: &str) -> Result<(), Unsettled> {
-        let _turn = self.settling.lock().await;
-        if self.account(name)?.is_unsettled()
-            && let Some((_, words)) = self.fleet().pause_of(name, Errand::Account)
+    pub async fn reconcile_account(&self, name: &str) -> Result<(), OrderError> {
+        let _turn = self.account_lock.lock().await;
+        if self.account(name)?.has_pending_setup()
+            && let Some((_, message)) = self.fleet().pause_of(name, CaRequestKind::Account)
         {
-            return Err(format!("requests to the CA are paused: {words}").into());
+            return Err(format!("requests to the CA are paused: {message}").into());
         }
-        let settled = self.finish(name).await;
+        let settled = self.complete_account(name).await;
         if let Err(error) = &settled {
-            self.heed(name, Errand::Account, error).await?;
+            self.record_pause(name, CaRequestKind::Account, error).await?;
         }
         settled
     }
 
     /// Records the pause that the CA requests in `error`, so that all nodes respect it.
-    pub(super) async fn heed(
+    pub(super) async fn record_pause(
         &self,
         name: &str,
-        errand: Errand,
-        error: &Unsettled,
+        kind: CaRequestKind,
+        error: &OrderError,
     ) -> Result<(), String> {
-        let Unsettled::Ca(error) = error else { return Ok(()) };
+        let OrderError::Ca(error) = error else { return Ok(()) };
         let Some(wait) = error.pause() else { return Ok(()) };
-        let (name, words) = (name.to_owned(), error.to_string());
-        self.commit(move |_, fleet| Some(vec![fleet.pausing(&name, errand, wait, &words)?]))
+        let (name, message) = (name.to_owned(), error.to_string());
+        self.commit(move |_, fleet| Some(vec![fleet.pause_edit(&name, kind, wait, &message)?]))
             .await
             .map(drop)
     }
 
-    async fn finish(&self, name: &str) -> Result<(), Unsettled> {
+    async fn complete_account(&self, name: &str) -> Result<(), OrderError> {
         let account = self.account(name)?;
         if account.key.is_none() {
-            self.amend(name, &account, [("key", Some(x509::generate(KeyType::P256)?))]).await?;
+            self.update_account(name, &account, [("key", Some(x509::generate(KeyType::P256)?))])
+                .await?;
         }
         // Roll over first: the old key must not be registered again if the CA has accepted the new
         // one.
@@ -124,22 +125,24 @@ impl Office {
     /// Clears an account's URL after `error`, so that it is registered again, if the CA does not
     /// know its key under that URL. The CA may have lost the account, or both sides of a partition
     /// may have written it.
-    pub(super) async fn repair(
+    pub(super) async fn repair_account(
         &self,
         name: &str,
         account: &Account,
         error: &AcmeError,
     ) -> Result<(), String> {
-        if ["accountDoesNotExist", "malformed", "unauthorized"].iter().any(|it| error.is(it))
+        if ["accountDoesNotExist", "malformed", "unauthorized"]
+            .iter()
+            .any(|it| error.is_problem(it))
             && let Ok(mut client) = self.client(name).await
             && client.find_account().await.is_ok_and(|url| url != account.url)
         {
-            return self.amend(name, account, [("url", None)]).await;
+            return self.update_account(name, account, [("url", None)]).await;
         }
         Ok(())
     }
 
-    async fn register(&self, name: &str, account: &Account) -> Result<(), Unsettled> {
+    async fn register(&self, name: &str, account: &Account) -> Result<(), OrderError> {
         let mut client = self.client(name).await?;
         if let (None, Some(terms)) = (&account.terms, &client.directory.meta.terms_of_service) {
             let how = format!("`peerage acme account add {name} --agree-tos` agrees");
@@ -147,38 +150,41 @@ impl Office {
         }
         let mut binding = None;
         if let Some(id) = &account.eab_kid {
-            let key =
-                self.secret(&path(name), "eab-hmac-key", account.eab_hmac_key.as_ref()).await?;
-            binding = Some(Binding::new(id, &key)?);
+            let key = self
+                .decrypt_secret(&path(name), "eab-hmac-key", account.eab_hmac_key.as_ref())
+                .await?;
+            binding = Some(ExternalAccountBinding::new(id, &key)?);
         }
         let url = client.register(&account.contact, binding).await?;
-        Ok(self.amend(name, account, [("url", Some(url))]).await?)
+        Ok(self.update_account(name, account, [("url", Some(url))]).await?)
     }
 
-    async fn roll_over(&self, name: &str, account: &Account) -> Result<(), Unsettled> {
-        let key = self.secret(&path(name), "next-key", account.next_key.as_ref()).await?;
+    async fn roll_over(&self, name: &str, account: &Account) -> Result<(), OrderError> {
+        let key = self.decrypt_secret(&path(name), "next-key", account.next_key.as_ref()).await?;
         let mut new = self.client_with(name, account, AccountKey::read(&key)?).await?;
         let changed = async {
             if new.find_account().await?.is_some() {
                 return Ok(());
             }
-            self.spread(name).await?;
-            let quiet = timeout(ORDERS_MAX, self.until(|fleet| !fleet.has_open_orders(name))).await;
+            self.replicate_next_key(name).await?;
+            let quiet =
+                timeout(OPEN_ORDERS_TIMEOUT, self.wait_until(|fleet| !fleet.has_open_orders(name)))
+                    .await;
             quiet.map_err(|_| "orders of the account are still open".to_owned())?;
             match self.client(name).await?.change_key(&new.key).await {
                 // The reply may have been lost, or another node may have done it first.
-                Err(error) if new.find_account().await?.is_none() => Err(Unsettled::Ca(error)),
+                Err(error) if new.find_account().await?.is_none() => Err(OrderError::Ca(error)),
                 _ => Ok(()),
             }
         };
         match changed.await {
-            Ok(()) => {
-                Ok(self.amend(name, account, [("key", Some(key)), ("next-key", None)]).await?)
-            }
-            Err(Unsettled::Ca(refusal)) if !refusal.is_passing() => {
+            Ok(()) => Ok(self
+                .update_account(name, account, [("key", Some(key)), ("next-key", None)])
+                .await?),
+            Err(OrderError::Ca(refusal)) if !refusal.is_transient() => {
                 // Discard the new key only if the CA confirms that it does not know it.
                 if new.find_account().await?.is_none() {
-                    self.amend(name, account, [("next-key", None)]).await?;
+                    self.update_account(name, account, [("next-key", None)]).await?;
                 }
                 Err(refusal.into())
             }
@@ -187,7 +193,7 @@ impl Office {
     }
 
     /// Waits until all online members have stored the new key.
-    async fn spread(&self, name: &str) -> Result<(), String> {
+    async fn replicate_next_key(&self, name: &str) -> Result<(), String> {
         let (path, members) = (Path::setting(&path(name)).ok(), &self.membership.members);
         let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
             let again = || {
@@ -198,11 +204,11 @@ impl Office {
             };
             again().ok_or(())
         });
-        let Ok(((), Acknowledged { receipts: Some(receipts), .. })) = asked.await else {
+        let Ok(((), AcknowledgedWrite { receipts: Some(receipts), .. })) = asked.await else {
             return Err("the new key cannot be sent to the members".to_owned());
         };
-        let deadline = Instant::now() + RECEIPTS_MAX;
-        receipts.until(deadline, |have| members.alive().is_subset(have)).await;
+        let deadline = Instant::now() + RECEIPTS_TIMEOUT;
+        receipts.wait_until(deadline, |have| members.alive().is_subset(have)).await;
         match members.alive().difference(&receipts.nodes()).next() {
             Some(node) => Err(format!("{} lacks the new key", members.roster().name_of(node))),
             None => Ok(()),
@@ -211,7 +217,7 @@ impl Office {
 
     /// Sets and unsets fields of an account, unless its keys, URL or CA have changed since it was
     /// `seen`.
-    async fn amend<const N: usize>(
+    async fn update_account<const N: usize>(
         &self,
         name: &str,
         seen: &Account,
@@ -240,7 +246,7 @@ impl Office {
                 edit.set.insert(field, value);
             }
             let edits = with_approvals(replica, (path, edit), &supplied)?;
-            Some(edits.into_iter().chain(sealer.made()).collect())
+            Some(edits.into_iter().chain(sealer.into_new_epoch()).collect())
         });
         written.await.map(drop)
     }

@@ -8,15 +8,15 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
-use super::x509::{self, unmade};
+use super::x509::{self, generation_error};
 
 /// Lifetime of a root, in seconds.
 const ROOT_SECONDS: u64 = 10 * 365 * 24 * 3600;
 
 /// A certificate is backdated by its lifetime divided by this, and by at most a day, because a
 /// client's clock may be behind.
-const EARLY_PART: u64 = 50;
-const EARLY_SECONDS_MAX: u64 = 24 * 3600;
+const BACKDATE_DIVISOR: u64 = 50;
+const BACKDATE_SECONDS_MAX: u64 = 24 * 3600;
 
 /// A newly generated root CA.
 pub struct Root {
@@ -42,7 +42,7 @@ impl Root {
             permitted_subtrees: permitted.iter().map(subtree).collect(),
             excluded_subtrees: Vec::new(),
         });
-        Ok(Self { parameters, key: KeyPair::generate().map_err(unmade)? })
+        Ok(Self { parameters, key: KeyPair::generate().map_err(generation_error)? })
     }
 
     /// Returns the private key, in PEM.
@@ -52,12 +52,16 @@ impl Root {
 
     /// Returns the self-signed certificate, in PEM.
     pub fn certificate(&self) -> Result<String, String> {
-        Ok(self.parameters.self_signed(&self.key).map_err(unmade)?.pem())
+        Ok(self.parameters.self_signed(&self.key).map_err(generation_error)?.pem())
     }
 
     /// Returns the certificate cross-signed by the previous root, in PEM.
     pub fn cross_signed(&self, old_root: &str, old_key: &str) -> Result<String, String> {
-        Ok(self.parameters.signed_by(&self.key, &issuer(old_root, old_key)?).map_err(unmade)?.pem())
+        Ok(self
+            .parameters
+            .signed_by(&self.key, &issuer(old_root, old_key)?)
+            .map_err(generation_error)?
+            .pem())
     }
 }
 
@@ -79,8 +83,8 @@ pub(super) fn sign(
     let mut parameters = parameters(names, &subject, now_ms, seconds)?;
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    let key = KeyPair::from_pem(key).map_err(unmade)?;
-    let leaf = parameters.signed_by(&key, &issuer(root, ca_key)?).map_err(unmade)?;
+    let key = KeyPair::from_pem(key).map_err(generation_error)?;
+    let leaf = parameters.signed_by(&key, &issuer(root, ca_key)?).map_err(generation_error)?;
     Ok(leaf.pem() + authority.cross_certificate.as_deref().unwrap_or_default())
 }
 
@@ -88,7 +92,8 @@ fn issuer(root: &str, key: &str) -> Result<Issuer<'static, KeyPair>, String> {
     x509::Chain::checked(root, key).map_err(|why| {
         format!("the internal CA is damaged ({why}): see `peerage settings history ca`")
     })?;
-    Issuer::from_ca_cert_pem(root, KeyPair::from_pem(key).map_err(unmade)?).map_err(unmade)
+    Issuer::from_ca_cert_pem(root, KeyPair::from_pem(key).map_err(generation_error)?)
+        .map_err(generation_error)
 }
 
 fn parameters(
@@ -97,9 +102,11 @@ fn parameters(
     now_ms: u64,
     seconds: u64,
 ) -> Result<CertificateParams, String> {
-    let moment = |at: u64| OffsetDateTime::from_unix_timestamp(at.cast_signed()).map_err(unmade);
-    let from = (now_ms / 1000).saturating_sub((seconds / EARLY_PART).min(EARLY_SECONDS_MAX));
-    let mut parameters = CertificateParams::new(names).map_err(unmade)?;
+    let moment =
+        |at: u64| OffsetDateTime::from_unix_timestamp(at.cast_signed()).map_err(generation_error);
+    let from =
+        (now_ms / 1000).saturating_sub((seconds / BACKDATE_DIVISOR).min(BACKDATE_SECONDS_MAX));
+    let mut parameters = CertificateParams::new(names).map_err(generation_error)?;
     (parameters.not_before, parameters.not_after) = (moment(from)?, moment(from + seconds)?);
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, subject);

@@ -11,25 +11,25 @@ use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
 /// Backoff after a failed job.
-const AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// Identifies a job by its kind and subject.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Job {
+pub(super) enum CertJob {
     Account(String),
     Permits(String),
-    Duty(Slot),
+    Action(Slot),
     Order(Slot),
     Deploy(Slot),
     Window(Slot),
-    Pages,
+    WebUi,
     Sweep,
 }
 
-impl Job {
+impl CertJob {
     /// Returns the concurrency limit for this kind of job. Each account's coordinator limits its
     /// orders further.
-    fn at_once(&self) -> usize {
+    fn concurrency_limit(&self) -> usize {
         match self {
             Self::Order(_) => 64,
             Self::Window(_) => 2,
@@ -39,68 +39,71 @@ impl Job {
 }
 
 /// A job's result: its cooldown, or its error.
-pub(super) type Done = Result<Duration, String>;
+pub(super) type CertJobResult = Result<Duration, String>;
 
 /// The certificate jobs of a node.
 #[derive(Default)]
-pub(super) struct Jobs {
-    tasks: JoinSet<Done>,
-    running: HashMap<Id, Job>,
-    known: BTreeMap<Job, Known>,
+pub(super) struct CertJobPool {
+    tasks: JoinSet<CertJobResult>,
+    running: HashMap<Id, CertJob>,
+    states: BTreeMap<CertJob, CertJobState>,
 }
 
-struct Known {
+struct CertJobState {
     /// Hash of the job's last input. A different input skips the cooldown.
     subject: u64,
     /// The end of the cooldown; `None` while the job runs.
-    rests_until: Option<Instant>,
+    cooldown_until: Option<Instant>,
     failures: u32,
     fault: Option<String>,
     is_offered: bool,
 }
 
-impl Jobs {
+impl CertJobPool {
     /// Starts a job, unless it is running, is in cooldown, or its kind is at the concurrency limit.
-    pub(super) fn offer<W>(&mut self, job: Job, subject: u64, work: impl FnOnce() -> W)
+    pub(super) fn offer<W>(&mut self, job: CertJob, subject: u64, work: impl FnOnce() -> W)
     where
-        W: Future<Output = Done> + Send + 'static,
+        W: Future<Output = CertJobResult> + Send + 'static,
     {
         let (mut failures, mut fault) = (0, None);
-        if let Some(known) = self.known.get_mut(&job) {
+        if let Some(known) = self.states.get_mut(&job) {
             known.is_offered = true;
             let is_same = known.subject == subject;
-            if known.rests_until.is_none_or(|until| is_same && until > Instant::now()) {
+            if known.cooldown_until.is_none_or(|until| is_same && until > Instant::now()) {
                 return;
             }
             (failures, fault) = (if is_same { known.failures } else { 0 }, known.fault.clone());
         }
         let alike =
             self.running.values().filter(|other| discriminant(*other) == discriminant(&job));
-        if alike.count() < job.at_once() {
+        if alike.count() < job.concurrency_limit() {
             self.running.insert(self.tasks.spawn(work()).id(), job.clone());
-            let known = Known { subject, rests_until: None, failures, fault, is_offered: true };
-            self.known.insert(job, known);
+            let known =
+                CertJobState { subject, cooldown_until: None, failures, fault, is_offered: true };
+            self.states.insert(job, known);
         }
     }
 
     /// Ends the scheduling pass that started at `begun`. Drops the jobs that were not offered, and
     /// returns when the first cooldown ends.
     pub(super) fn end_round(&mut self, begun: Instant) -> Option<Instant> {
-        self.known.retain(|_, it| std::mem::take(&mut it.is_offered) || it.rests_until.is_none());
-        self.known.values().filter_map(|it| it.rests_until).filter(|until| *until > begun).min()
+        self.states
+            .retain(|_, it| std::mem::take(&mut it.is_offered) || it.cooldown_until.is_none());
+        self.states.values().filter_map(|it| it.cooldown_until).filter(|until| *until > begun).min()
     }
 
     /// Waits until at least one job has finished.
-    pub(super) async fn ended(&mut self) {
+    pub(super) async fn wait_for_completion(&mut self) {
         let mut next = self.tasks.join_next_with_id().await;
         if next.is_none() {
             return std::future::pending().await;
         }
         while let Some(ended) = next {
             let (id, done) = ended.unwrap_or_else(|error| (error.id(), Err(error.to_string())));
-            if let Some(known) = self.running.remove(&id).and_then(|job| self.known.get_mut(&job)) {
-                let rest = done.clone().unwrap_or_else(|_| AGAIN.wait(known.failures));
-                known.rests_until = Some(Instant::now() + rest);
+            if let Some(known) = self.running.remove(&id).and_then(|job| self.states.get_mut(&job))
+            {
+                let cooldown = done.clone().unwrap_or_else(|_| RETRY_BACKOFF.wait(known.failures));
+                known.cooldown_until = Some(Instant::now() + cooldown);
                 known.failures = if done.is_ok() { 0 } else { known.failures.saturating_add(1) };
                 known.fault = done.err();
             }
@@ -109,7 +112,7 @@ impl Jobs {
     }
 
     /// Returns the jobs whose last run failed, with their errors.
-    pub(super) fn faults(&self) -> impl Iterator<Item = (&Job, &String)> {
-        self.known.iter().filter_map(|(job, known)| Some((job, known.fault.as_ref()?)))
+    pub(super) fn failures(&self) -> impl Iterator<Item = (&CertJob, &String)> {
+        self.states.iter().filter_map(|(job, known)| Some((job, known.fault.as_ref()?)))
     }
 }

@@ -5,14 +5,14 @@
 //! agent may stop at any moment. If a certificate cannot be renewed, the previous one stays in use.
 
 mod accounts;
+mod actions;
 pub mod ca;
-mod choice;
+mod context;
 mod deploy;
-mod duties;
 mod jobs;
-mod office;
 mod order;
 mod schedule;
+mod sni;
 mod vault;
 mod web;
 pub mod x509;
@@ -21,49 +21,54 @@ use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 
-use peerage_helper::Hands;
+use peerage_helper::HelperClient;
 use peerage_mesh::Session;
 use peerage_node::node::Node;
 use peerage_types::notice::NoticeKind;
 use tokio::sync::{mpsc, watch};
 
-use self::schedule::Schedule;
+use self::schedule::CertScheduler;
 
-pub use accounts::Unsettled;
-pub use office::Office;
-pub use vault::{Pair, Vault};
-pub use web::{CertificateError, Current, META_WEB, Source, WebCertificate};
+pub use accounts::OrderError;
+pub use context::CertContext;
+pub use vault::{KeyAndChain, Vault};
+pub use web::{ActiveCertificate, CertificateError, META_WEB, Source, WebCertificate};
 
 /// Subdirectory of the data directory for the keys of this node's own certificates.
-const VAULT: &str = "certs";
+const VAULT_DIR: &str = "certs";
 
 /// A handle to the certificate service. Cheap to clone; the default value runs nothing.
 #[derive(Clone, Default)]
-pub struct Certs(watch::Sender<Option<Arc<Office>>>);
+pub struct Certs(watch::Sender<Option<Arc<CertContext>>>);
 
 impl Certs {
     /// Spawns the task that orders, renews and deploys certificates in each cluster that the node
     /// is in. `sessions` carries other members' requests to answer challenges.
     pub fn spawn(
         node: Arc<Node>,
-        hands: Hands,
+        helper: HelperClient,
         data: &Path,
         web: WebCertificate,
         mut sessions: mpsc::Receiver<Session>,
     ) -> Self {
-        let (certs, vault) = (Self::default(), data.join(VAULT));
+        let (certs, vault) = (Self::default(), data.join(VAULT_DIR));
         let shown = certs.0.clone();
         tokio::spawn(async move {
-            let mut memberships = node.memberships();
+            let mut memberships = node.watch_membership();
             loop {
-                let office = memberships.borrow_and_update().clone().map(|membership| {
-                    Arc::new(Office::new(node.clone(), membership, hands.clone(), vault.clone()))
+                let context = memberships.borrow_and_update().clone().map(|membership| {
+                    Arc::new(CertContext::new(
+                        node.clone(),
+                        membership,
+                        helper.clone(),
+                        vault.clone(),
+                    ))
                 });
-                shown.send_replace(office.clone());
+                shown.send_replace(context.clone());
                 let working = async {
-                    if let Some(office) = office {
-                        let schedule = Schedule::new(office.clone(), web.clone());
-                        tokio::join!(schedule.run(), office.prover.serve(&mut sessions));
+                    if let Some(context) = context {
+                        let schedule = CertScheduler::new(context.clone(), web.clone());
+                        tokio::join!(schedule.run(), context.prover.serve(&mut sessions));
                     }
                     pending().await
                 };
@@ -79,7 +84,7 @@ impl Certs {
     }
 
     /// Returns the job context, if the node is in a cluster.
-    pub fn office(&self) -> Option<Arc<Office>> {
+    pub fn context(&self) -> Option<Arc<CertContext>> {
         self.0.borrow().clone()
     }
 }

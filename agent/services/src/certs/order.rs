@@ -5,27 +5,28 @@ use std::time::Duration;
 
 use peerage_host::clock::rfc3339;
 use peerage_model::certs::{
-    Bucket, Case, Challenge, Duty, Entry, Fleet, Issuer, Limit, Order, Plugin, SelfCheck, Step,
+    Bucket, CertCase, Challenge, Entry, Fleet, Issuer, Limit, NextAction, Order, Plugin, SelfCheck,
+    Step,
 };
-use peerage_types::time::HowLong;
+use peerage_types::time::HumanDuration;
 use tokio::time::sleep;
 
 use super::x509::{self, Chain};
-use super::{Office, Unsettled};
-use crate::acme::{self, Client, Offer, Status};
+use super::{CertContext, OrderError};
+use crate::acme::{self, Client, OfferedChallenge, Status};
 use crate::challenges::{Claim, Proof};
 
 /// Maximum pause of an account's orders after a CA failure without `Retry-After`, in seconds.
 const PAUSE_SECONDS: u64 = 10;
 
 /// Number of attempts that reuse one order. A CA may leave an order unfinished for days.
-const RESUMED_MAX: u32 = 3;
+const ATTEMPTS_PER_ORDER_MAX: u32 = 3;
 
 /// An order attempt in progress.
-struct Attempt<'a> {
-    office: &'a Office,
+struct OrderAttempt<'a> {
+    context: &'a CertContext,
     /// The certificate's state when the attempt began.
-    case: &'a Case<'a>,
+    case: &'a CertCase<'a>,
     plugin: &'a Plugin,
     directory: &'a str,
     order: Order,
@@ -35,20 +36,20 @@ struct Attempt<'a> {
     wasted: Vec<Bucket>,
 }
 
-impl Office {
+impl CertContext {
     /// Runs a permitted order until it succeeds, fails, or is no longer assigned to this node.
-    pub(super) async fn order(&self, case: &Case<'_>) -> Result<(), String> {
+    pub(super) async fn order(&self, case: &CertCase<'_>) -> Result<(), String> {
         let (Issuer::Acme { account: name, plugin, profile }, Some(order), Some(next)) =
             (&case.spec.issuer, case.record.order.clone(), case.next_key())
         else {
             return Ok(());
         };
-        let Some(pair) = self.vault.pair(&case.slot, next).await? else {
+        let Some(pair) = self.vault.load(&case.slot, next).await? else {
             return self.write(&case.slot, vec![Entry::Next(None, Default::default())]).await;
         };
         let (account, number) = (case.fleet.catalog.account(name)?, order.attempt);
-        let mut attempt = Attempt {
-            office: self,
+        let mut attempt = OrderAttempt {
+            context: self,
             case,
             plugin: case.fleet.catalog.plugin(plugin)?,
             directory: &account.directory,
@@ -57,22 +58,22 @@ impl Office {
             wasted: Vec::new(),
         };
         let is_over = |fleet: &Fleet| {
-            fleet
-                .case(&case.slot)
-                .is_none_or(|now| !is_at(&now, number) || now.duty() != Duty::Order)
+            fleet.case(&case.slot).is_none_or(|now| {
+                !is_current_attempt(&now, number) || now.next_action() != NextAction::Order
+            })
         };
-        let patience = Duration::from_millis(case.patience_ms() / 10 * 9);
+        let time_limit = Duration::from_millis(case.attempt_timeout_ms() / 10 * 9);
         let outcome = tokio::select! {
             outcome = attempt.run(name, plugin, profile.as_deref(), &pair.key) => Some(outcome),
-            () = sleep(patience) => Some(Err(format!("it took over {}", HowLong(patience)).into())),
-            () = self.until(is_over) => None,
+            () = sleep(time_limit) => Some(Err(format!("it took over {}", HumanDuration(time_limit)).into())),
+            () = self.wait_until(is_over) => None,
         };
         attempt.clean_up().await;
         match outcome {
-            Some(Ok(chain)) => self.put_in_force(case, chain, pair.key).await,
+            Some(Ok(chain)) => self.commit_issued(case, chain, pair.key).await,
             Some(Err(failure)) => {
-                if let Unsettled::Ca(error) = &failure {
-                    self.repair(name, account, error).await?;
+                if let OrderError::Ca(error) = &failure {
+                    self.repair_account(name, account, error).await?;
                 }
                 attempt.fail(&failure).await
             }
@@ -81,15 +82,15 @@ impl Office {
     }
 }
 
-impl Attempt<'_> {
+impl OrderAttempt<'_> {
     async fn run(
         &mut self,
         account: &str,
         plugin: &str,
         profile: Option<&str>,
         key: &str,
-    ) -> Result<Chain, Unsettled> {
-        let (mut client, names) = (self.office.client(account).await?, self.case.names.clone()?);
+    ) -> Result<Chain, OrderError> {
+        let (mut client, names) = (self.context.client(account).await?, self.case.names.clone()?);
         let claim = Claim {
             plugin: plugin.to_owned(),
             names: names.clone(),
@@ -97,15 +98,18 @@ impl Attempt<'_> {
             account_url: client.account.clone().unwrap_or_default(),
             caa_identities: client.directory.meta.caa_identities.clone(),
         };
-        self.proof = Some(self.office.prover.open(claim).await?);
+        self.proof = Some(self.context.prover.open(claim).await?);
         let mut order = match self.resume(&mut client).await? {
             Some(order) => order,
             None => {
-                self.begin(client.new_order(&names, profile, self.case.replaced()).await?).await?
+                self.record_new_order(
+                    client.new_order(&names, profile, self.case.replaced_renewal_id()).await?,
+                )
+                .await?
             }
         };
         if order.status == Status::Pending {
-            let offers = self.learn_challenges(&mut client, &order, &names).await?;
+            let offers = self.record_challenges(&mut client, &order, &names).await?;
             self.publish().await?;
             for offer in &offers {
                 client.accept(offer).await?;
@@ -113,12 +117,12 @@ impl Attempt<'_> {
             order = client.wait_while(order, Status::Pending).await?;
         }
         if order.status == Status::Ready {
-            self.step(Step::Validated, None).await?;
-            order = client.finalize(order, &x509::request(key, &names)?).await?;
+            self.commit_step(Step::Validated, None).await?;
+            order = client.finalize(order, &x509::signing_request(key, &names)?).await?;
         }
         let order = client.wait_while(order, Status::Processing).await?;
         if order.status != Status::Valid {
-            return Err(self.explain(&mut client, &order).await?.into());
+            return Err(self.failure_reason(&mut client, &order).await?.into());
         }
         let chain = Chain::checked(&client.chain(&order).await?, key);
         (self.order.url, self.wasted) = (None, self.case.buckets_of_issuance());
@@ -127,7 +131,7 @@ impl Attempt<'_> {
             return Err(format!("the CA left {name} out of the certificate").into());
         }
         // Such a certificate would be renewed in an endless loop.
-        if chain.leaf.at_ms(900) < self.office.now_ms() {
+        if chain.leaf.at_ms(900) < self.context.now_ms() {
             return Err("the new certificate is about to expire: check this node's clock"
                 .to_owned()
                 .into());
@@ -136,30 +140,33 @@ impl Attempt<'_> {
     }
 
     /// Returns the recorded order, if the CA still has it and it has not failed.
-    async fn resume(&self, client: &mut Client) -> Result<Option<acme::Order>, Unsettled> {
+    async fn resume(&self, client: &mut Client) -> Result<Option<acme::Order>, OrderError> {
         let Some(url) = &self.order.url else { return Ok(None) };
         match client.order(url).await {
-            Err(error) if error.is_passing() => Err(error.into()),
+            Err(error) if error.is_transient() => Err(error.into()),
             order => Ok(order.ok().filter(|order| order.status != Status::Invalid)),
         }
     }
 
     /// Commits the URL of a new order.
-    async fn begin(&mut self, order: acme::Order) -> Result<acme::Order, String> {
+    async fn record_new_order(&mut self, order: acme::Order) -> Result<acme::Order, String> {
         self.order.url = Some(order.url.clone());
         let taken = self.case.buckets().into_iter().filter(|(limit, _)| *limit == Limit::Orders);
-        self.step(Step::Ordered, Some(Entry::Spent(self.case.spent(self.directory, taken))))
-            .await?;
+        self.commit_step(
+            Step::Ordered,
+            Some(Entry::Spent(self.case.usage_after(self.directory, taken))),
+        )
+        .await?;
         Ok(order)
     }
 
     /// Commits the pending challenges, and withdraws stale ones from an earlier attempt.
-    async fn learn_challenges(
+    async fn record_challenges(
         &mut self,
         client: &mut Client,
         order: &acme::Order,
         names: &[String],
-    ) -> Result<Vec<Offer>, Unsettled> {
+    ) -> Result<Vec<OfferedChallenge>, OrderError> {
         let (kind, mut offers, mut open) = (self.plugin.challenge_type(), Vec::new(), Vec::new());
         let all = client.authorizations(order).await?;
         for authorization in all.iter().filter(|it| it.status == Status::Pending) {
@@ -175,7 +182,7 @@ impl Attempt<'_> {
         self.order.challenges.retain(|earlier| !open.contains(earlier));
         self.withdraw().await;
         self.order.challenges = open;
-        self.step(Step::Challenged, None).await?;
+        self.commit_step(Step::Challenged, None).await?;
         Ok(offers)
     }
 
@@ -202,21 +209,23 @@ impl Attempt<'_> {
         let findings = Some(Entry::Findings(findings));
         if let Some(fault) = fault {
             if self.plugin.self_check == SelfCheck::Require {
-                self.step(Step::Challenged, findings).await?;
+                self.commit_step(Step::Challenged, findings).await?;
                 return Err(format!("the pre-flight failed, so the CA was not asked: {fault}"));
             }
-            self.office
-                .tell(&self.case.slot.name, &format!("may fail, says the pre-flight: {fault}"));
+            self.context.emit_event(
+                &self.case.slot.name,
+                &format!("may fail, says the pre-flight: {fault}"),
+            );
         }
-        self.step(Step::Checked, findings).await
+        self.commit_step(Step::Checked, findings).await
     }
 
     /// Returns the CA's explanation of why an order failed.
-    async fn explain(
+    async fn failure_reason(
         &mut self,
         client: &mut Client,
         order: &acme::Order,
-    ) -> Result<String, Unsettled> {
+    ) -> Result<String, OrderError> {
         self.order.url = None;
         let mut reasons = Vec::new();
         for authorization in client.authorizations(order).await? {
@@ -235,12 +244,12 @@ impl Attempt<'_> {
     }
 
     /// Commits a step, unless another attempt has taken over.
-    async fn step(&mut self, step: Step, more: Option<Entry>) -> Result<(), String> {
-        (self.order.step, self.order.at_ms) = (step, self.office.now_ms());
+    async fn commit_step(&mut self, step: Step, more: Option<Entry>) -> Result<(), String> {
+        (self.order.step, self.order.at_ms) = (step, self.context.now_ms());
         let number = self.order.attempt;
         let entries = [Entry::Order(Some(self.order.clone()))].into_iter().chain(more).collect();
-        let if_own = move |now: &Case| is_at(now, number).then_some(entries);
-        let is_written = self.office.update(&self.case.slot, if_own).await?;
+        let if_own = move |now: &CertCase| is_current_attempt(now, number).then_some(entries);
+        let is_written = self.context.update(&self.case.slot, if_own).await?;
         is_written.then_some(()).ok_or_else(|| "another node has taken the order over".to_owned())
     }
 
@@ -252,7 +261,7 @@ impl Attempt<'_> {
 
     /// Withdraws the challenges, unless another node has taken over the order and needs them.
     async fn clean_up(&mut self) {
-        let fleet = self.office.fleet();
+        let fleet = self.context.fleet();
         let recorded = fleet.catalog.record(&self.case.slot).order.as_ref();
         let is_needed = |it: &Challenge| {
             recorded.is_some_and(|order| order.holder != fleet.me && order.challenges.contains(it))
@@ -265,37 +274,43 @@ impl Attempt<'_> {
     }
 
     /// Ends the attempt, and commits its error and the time of the next attempt.
-    async fn fail(self, failure: &Unsettled) -> Result<(), String> {
-        let Self { office, case, mut order, wasted, directory, .. } = self;
+    async fn fail(self, failure: &OrderError) -> Result<(), String> {
+        let Self { context, case, mut order, wasted, directory, .. } = self;
         let (now_ms, number, directory) =
-            (office.now_ms(), order.attempt.take(), directory.to_owned());
+            (context.now_ms(), order.attempt.take(), directory.to_owned());
         let pause_ms = match failure {
-            Unsettled::Ca(error) if error.is_passing() || error.is("accountDoesNotExist") => {
+            OrderError::Ca(error)
+                if error.is_transient() || error.is_problem("accountDoesNotExist") =>
+            {
                 let usual = Duration::from_secs(case.spec.retry.min(PAUSE_SECONDS));
                 now_ms + error.retry_after().unwrap_or(usual).as_millis() as u64
             }
             _ => 0,
         };
-        let trouble = case.failed(&failure.to_string(), now_ms, pause_ms);
-        if trouble.count.is_multiple_of(RESUMED_MAX) {
+        let failed_attempt = case.failure_entry(&failure.to_string(), now_ms, pause_ms);
+        if failed_attempt.count.is_multiple_of(ATTEMPTS_PER_ORDER_MAX) {
             order.url = None;
         }
-        let again = rfc3339(trouble.retry_ms.max(pause_ms));
-        let what = format!("was not issued, and is tried again at {again}: {}", trouble.words);
-        let written = office.update(&case.slot, move |now| {
-            let spent = now.spent(&directory, wasted);
-            let entries =
-                [Entry::Order(Some(order)), Entry::Trouble(Some(trouble)), Entry::Spent(spent)];
-            is_at(now, number).then(|| entries.into())
+        let again = rfc3339(failed_attempt.retry_ms.max(pause_ms));
+        let what =
+            format!("was not issued, and is tried again at {again}: {}", failed_attempt.words);
+        let written = context.update(&case.slot, move |now| {
+            let spent = now.usage_after(&directory, wasted);
+            let entries = [
+                Entry::Order(Some(order)),
+                Entry::Trouble(Some(failed_attempt)),
+                Entry::Spent(spent),
+            ];
+            is_current_attempt(now, number).then(|| entries.into())
         });
         if written.await? {
-            office.tell(&case.slot.name, &what);
+            context.emit_event(&case.slot.name, &what);
         }
         Ok(())
     }
 }
 
 /// Returns whether this is the attempt in the record.
-fn is_at(case: &Case, attempt: Option<u64>) -> bool {
+fn is_current_attempt(case: &CertCase, attempt: Option<u64>) -> bool {
     case.record.order.as_ref().is_some_and(|order| order.attempt == attempt)
 }

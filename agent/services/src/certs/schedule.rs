@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use peerage_api::certs::CertState;
 use peerage_crdt::Edit;
-use peerage_model::certs::{Case, Duty, Entry, Fleet, Holds, Permit, Slot, Source, digest};
-use peerage_types::notice::{NoticeKind, State};
+use peerage_model::certs::{
+    CertCase, Entry, Fleet, NextAction, OrderBlockers, Permit, Slot, Source, digest,
+};
+use peerage_types::notice::{NoticeKind, NoticeText};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::duties::issuing_account;
-use super::jobs::{Done, Job, Jobs};
-use super::{Office, WebCertificate};
+use super::actions::issuing_account;
+use super::jobs::{CertJob, CertJobPool, CertJobResult};
+use super::{CertContext, WebCertificate};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -21,17 +23,17 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum interval between passes, in milliseconds. Deadlines use the wall clock, which may be
 /// stepped.
-const LOOK_EVERY_MS: u64 = 60_000;
+const RECONCILE_INTERVAL_MS: u64 = 60_000;
 
 /// The state of the reconcile loop, which owns the jobs.
-pub(super) struct Schedule {
-    office: Arc<Office>,
+pub(super) struct CertScheduler {
+    context: Arc<CertContext>,
     web: WebCertificate,
-    jobs: Jobs,
+    jobs: CertJobPool,
     /// The attempts that are eligible for a permit, and since when.
     unpermitted: BTreeMap<u64, u64>,
     /// The problems that the notice currently reports.
-    troubled: BTreeSet<(String, CertState)>,
+    reported: BTreeSet<(String, CertState)>,
     /// The earliest deadline found in the current pass, in Unix milliseconds.
     wake_ms: u64,
     /// Number of members that were offline in the last pass.
@@ -40,28 +42,37 @@ pub(super) struct Schedule {
     returned_ms: u64,
 }
 
-impl Schedule {
-    pub(super) fn new(office: Arc<Office>, web: WebCertificate) -> Self {
+impl CertScheduler {
+    pub(super) fn new(context: Arc<CertContext>, web: WebCertificate) -> Self {
         let (jobs, unpermitted, troubled) = Default::default();
-        Self { office, web, jobs, unpermitted, troubled, wake_ms: 0, away: 0, returned_ms: 0 }
+        Self {
+            context,
+            web,
+            jobs,
+            unpermitted,
+            reported: troubled,
+            wake_ms: 0,
+            away: 0,
+            returned_ms: 0,
+        }
     }
 
     pub(super) async fn run(mut self) {
-        let mut views = self.office.membership.replica.views();
-        let mut standings = self.office.membership.members.changing_standings();
+        let mut views = self.context.membership.replica.views();
+        let mut standings = self.context.membership.members.watch_statuses();
         loop {
             views.mark_unchanged();
-            let (begun, fleet) = (Instant::now(), Arc::new(self.office.fleet()));
-            let wake = self.look(&fleet, begun);
+            let (begun, fleet) = (Instant::now(), Arc::new(self.context.fleet()));
+            let wake = self.reconcile(&fleet, begun);
             // With many certificates a pass takes milliseconds, so sleep to leave most of the time
             // to other work.
             if begun.elapsed() > Duration::from_millis(1) {
                 sleep((4 * begun.elapsed()).min(SECOND)).await;
             }
-            let (office, is_used) = (&self.office, *fleet.catalog != Default::default());
+            let (context, is_used) = (&self.context, *fleet.catalog != Default::default());
             let others_are_away = async {
                 while standings.changed().await.is_ok() {
-                    if !office.fleet().away.keys().eq(fleet.away.keys()) {
+                    if !context.fleet().away.keys().eq(fleet.away.keys()) {
                         return Some(());
                     }
                 }
@@ -69,7 +80,7 @@ impl Schedule {
             };
             tokio::select! {
                 biased;
-                () = self.jobs.ended() => {}
+                () = self.jobs.wait_for_completion() => {}
                 changed = views.changed() => if changed.is_err() { return },
                 Some(()) = others_are_away, if is_used => {}
                 () = sleep_until(wake), if is_used => {}
@@ -78,124 +89,133 @@ impl Schedule {
     }
 
     /// Starts the jobs that are due, and returns the time of the next pass.
-    fn look(&mut self, fleet: &Arc<Fleet>, begun: Instant) -> Instant {
-        self.wake_ms = fleet.now_ms + LOOK_EVERY_MS;
+    fn reconcile(&mut self, fleet: &Arc<Fleet>, begun: Instant) -> Instant {
+        self.wake_ms = fleet.now_ms + RECONCILE_INTERVAL_MS;
         if std::mem::replace(&mut self.away, fleet.away.len()) > fleet.away.len() {
             self.returned_ms = fleet.now_ms;
         }
-        let holds = self.tend_accounts(fleet);
+        let holds = self.reconcile_accounts(fleet);
         let slots = fleet.catalog.slots_of(fleet.me, &fleet.roster);
         let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();
-        self.tend_pages(fleet, &cases);
-        cases.iter().for_each(|case| self.tend(fleet, case));
+        self.reconcile_web_ui(fleet, &cases);
+        cases.iter().for_each(|case| self.reconcile_certificate(fleet, case));
         // A node that has just started may not have all records yet.
         if fleet.now_ms > fleet.started_ms + HOUR.as_millis() as u64 {
-            self.jobs.offer(Job::Sweep, 0, || sweep(self.office.clone()));
+            self.jobs.offer(CertJob::Sweep, 0, || sweep(self.context.clone()));
         }
         let wake = begun + Duration::from_millis(self.wake_ms.saturating_sub(fleet.now_ms) + 1);
         let wake = self.jobs.end_round(begun).map_or(wake, |rested| rested.min(wake));
-        self.give_notice(fleet, &cases, &holds);
+        self.update_notice(fleet, &cases, &holds);
         wake
     }
 
     /// Returns whether `at_ms` has passed. If not, schedules a pass for that time at the latest.
-    fn has_come(&mut self, fleet: &Fleet, at_ms: u64) -> bool {
+    fn is_due(&mut self, fleet: &Fleet, at_ms: u64) -> bool {
         if at_ms > fleet.now_ms {
             self.wake_ms = self.wake_ms.min(at_ms);
         }
         at_ms <= fleet.now_ms
     }
 
-    fn tend_accounts(&mut self, fleet: &Fleet) -> Holds {
-        let (mut holds, before) = (Holds::new(), std::mem::take(&mut self.unpermitted));
+    fn reconcile_accounts(&mut self, fleet: &Fleet) -> OrderBlockers {
+        let (mut holds, before) = (OrderBlockers::new(), std::mem::take(&mut self.unpermitted));
         for (name, setting) in &fleet.catalog.accounts {
-            if fleet.settling_ms(name).is_some_and(|at_ms| self.has_come(fleet, at_ms)) {
-                let (office, name) = (self.office.clone(), name.to_string());
-                self.jobs.offer(Job::Account(name.clone()), setting.changed_ms, || async move {
-                    office.settle(&name).await?;
-                    Ok(SECOND)
-                });
+            if fleet.account_setup_due_ms(name).is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
+                let (context, name) = (self.context.clone(), name.to_string());
+                self.jobs.offer(
+                    CertJob::Account(name.clone()),
+                    setting.changed_ms,
+                    || async move {
+                        context.reconcile_account(&name).await?;
+                        Ok(SECOND)
+                    },
+                );
             }
             let (rank, mut due) = (fleet.rank(name), BTreeSet::new());
             for turn in fleet.queue(name) {
                 if let Some(hold) = turn.hold {
-                    self.has_come(fleet, hold.until_ms().unwrap_or(u64::MAX));
+                    self.is_due(fleet, hold.until_ms().unwrap_or(u64::MAX));
                     holds.insert(turn.slot, hold);
                     continue;
                 }
                 let since_ms = before.get(&turn.attempt).copied().unwrap_or(fleet.now_ms);
                 self.unpermitted.insert(turn.attempt, since_ms);
-                let turn_ms = fleet.permitting_ms(rank, &turn.slot, since_ms);
-                if turn_ms.is_some_and(|at_ms| self.has_come(fleet, at_ms)) {
+                let turn_ms = fleet.permit_due_ms(rank, &turn.slot, since_ms);
+                if turn_ms.is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
                     due.insert(turn.attempt);
                 }
             }
             if !due.is_empty() {
-                let (job, subject) = (Job::Permits(name.to_string()), digest(&due));
-                self.jobs.offer(job, subject, || permit(self.office.clone(), name.clone(), due));
+                let (job, subject) = (CertJob::Permits(name.to_string()), digest(&due));
+                self.jobs
+                    .offer(job, subject, || grant_permits(self.context.clone(), name.clone(), due));
             }
         }
         holds
     }
 
-    fn tend(&mut self, fleet: &Arc<Fleet>, case: &Case) {
-        let (slot, duty) = (&case.slot, case.duty());
-        let subject = || digest(&(format!("{duty:?}"), case.record.changed_ms, case.basis()));
-        match duty {
-            Duty::Rest(until_ms) => drop(self.has_come(fleet, until_ms)),
-            Duty::Enqueue | Duty::Sign
-                if !self.has_come(fleet, case.caught_up_ms(self.returned_ms)) => {}
-            Duty::Order => self.offer(fleet, slot, Job::Order(slot.clone()), subject()),
-            _ => self.offer(fleet, slot, Job::Duty(slot.clone()), subject()),
+    fn reconcile_certificate(&mut self, fleet: &Arc<Fleet>, case: &CertCase) {
+        let (slot, action) = (&case.slot, case.next_action());
+        let subject =
+            || digest(&(format!("{action:?}"), case.record.changed_ms, case.retry_basis()));
+        match action {
+            NextAction::Rest(until_ms) => drop(self.is_due(fleet, until_ms)),
+            NextAction::Enqueue | NextAction::Sign
+                if !self.is_due(fleet, case.caught_up_ms(self.returned_ms)) => {}
+            NextAction::Order => self.offer(fleet, slot, CertJob::Order(slot.clone()), subject()),
+            _ => self.offer(fleet, slot, CertJob::Action(slot.clone()), subject()),
         }
         let Some(issued) = case.record.issued.as_ref().filter(|_| is_usable(case)) else { return };
-        let subject = digest(&(case.deployment(), case.basis()));
-        self.offer(fleet, slot, Job::Deploy(slot.clone()), subject);
-        let has_ended = self.has_come(fleet, issued.leaf.until_ms);
-        if !has_ended && issuing_account(case).is_some() && case.is_keeper() {
-            self.offer(fleet, slot, Job::Window(slot.clone()), digest(&issued.leaf.serial));
+        let subject = digest(&(case.deployment_hash(), case.retry_basis()));
+        self.offer(fleet, slot, CertJob::Deploy(slot.clone()), subject);
+        let has_ended = self.is_due(fleet, issued.leaf.until_ms);
+        if !has_ended && issuing_account(case).is_some() && case.is_maintainer() {
+            self.offer(fleet, slot, CertJob::Window(slot.clone()), digest(&issued.leaf.serial));
         }
     }
 
     /// Gives the web UI its configured certificates, preferring valid ones and then those from a
     /// public CA.
-    fn tend_pages(&mut self, fleet: &Arc<Fleet>, cases: &[Case]) {
-        let meant = cases.iter().filter(|case| case.spec.web && is_usable(case));
-        let meant = meant.filter_map(|case| Some((&case.slot, case.record.issued.as_ref()?)));
-        let mut meant = Vec::from_iter(meant);
-        meant.sort_by_key(|(_, issued)| {
+    fn reconcile_web_ui(&mut self, fleet: &Arc<Fleet>, cases: &[CertCase]) {
+        let candidates = cases.iter().filter(|case| case.spec.web && is_usable(case));
+        let candidates =
+            candidates.filter_map(|case| Some((&case.slot, case.record.issued.as_ref()?)));
+        let mut candidates = Vec::from_iter(candidates);
+        candidates.sort_by_key(|(_, issued)| {
             (issued.leaf.until_ms <= fleet.now_ms, matches!(issued.source, Source::Internal { .. }))
         });
-        if meant.is_empty() {
+        if candidates.is_empty() {
             return self.web.withdraw();
         }
-        self.jobs.offer(Job::Pages, digest(&meant), || {
-            let slots = meant.iter().map(|(slot, _)| (*slot).clone()).collect();
-            serve_pages(self.office.clone(), self.web.clone(), fleet.clone(), slots)
+        self.jobs.offer(CertJob::WebUi, digest(&candidates), || {
+            let slots = candidates.iter().map(|(slot, _)| (*slot).clone()).collect();
+            install_in_web_ui(self.context.clone(), self.web.clone(), fleet.clone(), slots)
         });
     }
 
-    fn offer(&mut self, fleet: &Arc<Fleet>, slot: &Slot, job: Job, subject: u64) {
+    fn offer(&mut self, fleet: &Arc<Fleet>, slot: &Slot, job: CertJob, subject: u64) {
         self.jobs.offer(job.clone(), subject, || {
-            work(self.office.clone(), fleet.clone(), slot.clone(), job)
+            run_job(self.context.clone(), fleet.clone(), slot.clone(), job)
         });
     }
 
     /// Updates the notice about certificate problems on this node.
-    fn give_notice(&mut self, fleet: &Fleet, cases: &[Case], holds: &Holds) {
+    fn update_notice(&mut self, fleet: &Fleet, cases: &[CertCase], holds: &OrderBlockers) {
         let of_orders = cases.iter().filter_map(|case| {
             let (state, why) = CertState::of_order(case, holds.get(&case.slot))?;
             let subject = format!("the certificate {}", case.slot.name);
-            state.needs_person().then_some(((subject, state), why?))
+            state.needs_attention().then_some(((subject, state), why?))
         });
-        let of_jobs = self.jobs.faults().filter_map(|(job, why)| {
+        let of_jobs = self.jobs.failures().filter_map(|(job, why)| {
             let subject = match job {
-                Job::Account(name) => format!("the account {name}"),
-                Job::Deploy(Slot { name, .. }) => {
+                CertJob::Account(name) => format!("the account {name}"),
+                CertJob::Deploy(Slot { name, .. }) => {
                     format!("the certificate {name} is issued, not deployed")
                 }
-                Job::Duty(slot) | Job::Order(slot) => format!("the certificate {}", slot.name),
-                Job::Pages => "the certificate of the web UI".to_owned(),
+                CertJob::Action(slot) | CertJob::Order(slot) => {
+                    format!("the certificate {}", slot.name)
+                }
+                CertJob::WebUi => "the certificate of the web UI".to_owned(),
                 _ => return None,
             };
             Some(((subject, CertState::Failing), why.clone()))
@@ -205,49 +225,54 @@ impl Schedule {
             Some(((format!("the certificate {name}"), CertState::Failing), why))
         });
         let all: BTreeMap<_, _> = of_orders.chain(of_jobs).chain(unfit).collect();
-        let notices = self.office.node.notices();
-        let mut new = all.iter().filter(|(one, _)| !self.troubled.contains(one));
-        if let Some(((subject, _), why)) = new.next().filter(|_| !self.troubled.is_empty()) {
-            notices.spreads(NoticeKind::Certificates, format!("{subject}: {why}"));
+        let notices = self.context.node.notices();
+        let mut new = all.iter().filter(|(one, _)| !self.reported.contains(one));
+        if let Some(((subject, _), why)) = new.next().filter(|_| !self.reported.is_empty()) {
+            notices.report_spread(NoticeKind::Certificates, format!("{subject}: {why}"));
         }
         let state = all.iter().min_by_key(|((_, state), _)| *state).map(|((subject, _), why)| {
             let more = (all.len() > 1).then(|| format!(" (and {} more)", all.len() - 1));
             let hint =
                 "`peerage cert list` shows more, and `peerage cert order NAME` tries again now";
-            State::new(format!("{subject}: {why}{}", more.unwrap_or_default()), hint)
+            NoticeText::new(format!("{subject}: {why}{}", more.unwrap_or_default()), hint)
         });
         notices.set(NoticeKind::Certificates, state);
-        self.troubled = all.into_keys().collect();
+        self.reported = all.into_keys().collect();
     }
 }
 
 /// Returns whether a certificate is enabled and this node is a recipient of its key.
-fn is_usable(case: &Case) -> bool {
+fn is_usable(case: &CertCase) -> bool {
     let issued = case.record.issued.as_ref();
     !case.spec.disable && issued.is_some_and(|issued| issued.key.nodes.contains(&case.fleet.me))
 }
 
 /// Runs one job on one certificate.
-async fn work(office: Arc<Office>, fleet: Arc<Fleet>, slot: Slot, job: Job) -> Done {
+async fn run_job(
+    context: Arc<CertContext>,
+    fleet: Arc<Fleet>,
+    slot: Slot,
+    job: CertJob,
+) -> CertJobResult {
     let Some(case) = fleet.case(&slot) else { return Ok(SECOND) };
     match job {
-        Job::Deploy(_) => office.deploy(&case).await.map(|()| DAY),
-        Job::Window(_) => Ok(office.ask_window(&case).await.unwrap_or(HOUR)),
-        _ => office.perform(&case, case.duty()).await.map(|()| SECOND),
+        CertJob::Deploy(_) => context.deploy(&case).await.map(|()| DAY),
+        CertJob::Window(_) => Ok(context.fetch_renewal_window(&case).await.unwrap_or(HOUR)),
+        _ => context.perform(&case, case.next_action()).await.map(|()| SECOND),
     }
 }
 
 /// Installs these certificates in the web UI. A missing key for one does not block the others.
-async fn serve_pages(
-    office: Arc<Office>,
+async fn install_in_web_ui(
+    context: Arc<CertContext>,
     web: WebCertificate,
     fleet: Arc<Fleet>,
     slots: Vec<Slot>,
-) -> Done {
+) -> CertJobResult {
     let (mut pairs, mut done) = (Vec::new(), Ok(DAY));
     for slot in slots {
         let Some(case) = fleet.case(&slot) else { continue };
-        match office.in_force(&case).await {
+        match context.current_certificate(&case).await {
             Ok((_, pair)) => pairs.push(pair),
             Err(why) => done = Err(why),
         }
@@ -259,8 +284,12 @@ async fn serve_pages(
 }
 
 /// Grants permits to these attempts, if the queue still allows it.
-async fn permit(office: Arc<Office>, account: Arc<str>, attempts: BTreeSet<u64>) -> Done {
-    let permitted = office.commit(move |_, fleet| {
+async fn grant_permits(
+    context: Arc<CertContext>,
+    account: Arc<str>,
+    attempts: BTreeSet<u64>,
+) -> CertJobResult {
+    let permitted = context.commit(move |_, fleet| {
         let turns = fleet.queue(&account).into_iter();
         let free = turns.filter(|turn| turn.hold.is_none() && attempts.contains(&turn.attempt));
         let permit = |attempt| Entry::Permit(Permit { attempt, at_ms: fleet.now_ms });
@@ -270,13 +299,13 @@ async fn permit(office: Arc<Office>, account: Arc<str>, attempts: BTreeSet<u64>)
 }
 
 /// Removes unused keys and orphaned records.
-async fn sweep(office: Arc<Office>) -> Done {
-    let fleet = office.fleet();
+async fn sweep(context: Arc<CertContext>) -> CertJobResult {
+    let fleet = context.fleet();
     let own = fleet.catalog.records.iter().filter(|(slot, _)| slot.node == Some(fleet.me));
     let keys = own.flat_map(|(_, it)| it.issued.iter().map(|issued| &issued.key).chain(&it.next));
     let ids = keys.map(|key| key.id.clone()).collect();
-    office.vault.retain(ids, fleet.now_ms).await?;
-    let removed = office.commit(|_, fleet| {
+    context.vault.retain(ids, fleet.now_ms).await?;
+    let removed = context.commit(|_, fleet| {
         let removal = |slot: &Slot| (slot.path(), Edit { remove: true, ..Edit::default() });
         let orphans = fleet.catalog.orphans(&fleet.roster, fleet.now_ms);
         (fleet.rank("sweep") == 0).then(|| orphans.map(removal).collect())

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use peerage_crdt::{self as replica, Replica};
-use peerage_model::certs::{Case, Key, KeyType, Material, Slot};
+use peerage_model::certs::{CertCase, Key, KeyType, Material, Slot};
 use peerage_node::replica::ReplicaHandle;
-use peerage_types::sealing::{Envelope, Place};
+use peerage_types::sealing::{Envelope, SecretLocation};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 use tokio::sync::Mutex;
@@ -23,11 +23,11 @@ use super::x509;
 
 /// Minimum age of an unreferenced file before it is removed, because its record is written after
 /// the file.
-const UNNAMED_KEPT: Duration = Duration::from_secs(600);
+const ORPHAN_MIN_AGE: Duration = Duration::from_secs(600);
 
 /// A private key and its chain, in PEM.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Pair {
+pub struct KeyAndChain {
     /// The private key.
     pub key: String,
     /// The chain; empty until the certificate is issued.
@@ -49,16 +49,20 @@ impl Vault {
 
     pub(super) async fn generate(&self, kind: KeyType) -> Result<String, String> {
         let _turn = self.making.lock().await;
-        spawn_blocking(move || x509::generate(kind)).await.map_err(x509::unmade)?
+        spawn_blocking(move || x509::generate(kind)).await.map_err(x509::generation_error)?
     }
 
     /// Stores a key and chain, and returns the data to write to the record.
-    pub async fn keep(&self, case: &Case<'_>, pair: Pair) -> Result<(Key, Material), String> {
+    pub async fn store(
+        &self,
+        case: &CertCase<'_>,
+        pair: KeyAndChain,
+    ) -> Result<(Key, Material), String> {
         let (id, kind) = (x509::key_id(&pair.key)?, Some(case.spec.key_type));
         let key = Key { id, kind, nodes: case.recipients() };
         if case.slot.node.is_some() {
             let id = key.id.clone();
-            self.on_disk(move |folder| write(folder, &id, &pair)).await?;
+            self.run_blocking(move |folder| write(folder, &id, &pair)).await?;
             return Ok((key, Material::default()));
         }
         let own = self.replica.read(|it| (it.datacenter(), it.keyring().own().public())).await;
@@ -67,26 +71,26 @@ impl Vault {
             true => Some((*node, own)),
             false => Some((*node, case.fleet.roster.member(node)?.sealing?)),
         });
-        let (nodes, path, Pair { key: text, chain }) =
+        let (nodes, path, KeyAndChain { key: text, chain }) =
             (Vec::from_iter(nodes), case.slot.path(), pair);
         let sealed = spawn_blocking(move || {
-            Envelope::seal(place(datacenter, &path), &text, nodes, &mut rand::rng())
+            Envelope::seal(seal_context(datacenter, &path), &text, nodes, &mut rand::rng())
         });
-        let sealed = sealed.await.map_err(x509::unmade)?;
+        let sealed = sealed.await.map_err(x509::generation_error)?;
         Ok((key, Material { key: Some(sealed), chain: Some(chain) }))
     }
 
     /// Loads a key and its chain. Returns `None` if this node does not have the key.
-    pub(super) async fn pair(&self, slot: &Slot, key: &Key) -> Result<Option<Pair>, String> {
+    pub(super) async fn load(&self, slot: &Slot, key: &Key) -> Result<Option<KeyAndChain>, String> {
         let (id, path) = (key.id.clone(), slot.path());
         if slot.node.is_some() {
-            return self.on_disk(move |folder| read(folder, &id)).await;
+            return self.run_blocking(move |folder| read(folder, &id)).await;
         }
         let open = move |replica: &Replica| {
             let Material { key, chain } = Material::of(replica.document(&path)?, &id)?;
-            let place = place(replica.datacenter(), &path);
+            let place = seal_context(replica.datacenter(), &path);
             let key = key?.open(place, &replica.node_id(), replica.keyring().own())?;
-            Some(Pair { key, chain: chain.unwrap_or_default() })
+            Some(KeyAndChain { key, chain: chain.unwrap_or_default() })
         };
         self.replica.read(open).await.map_err(|error| error.to_string())
     }
@@ -98,11 +102,11 @@ impl Vault {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
                 let id = entry.file_name().to_string_lossy().into_owned();
-                let is_valid = |it: Pair| {
+                let is_valid = |it: KeyAndChain| {
                     x509::Chain::checked(&it.chain, &it.key)
                         .is_ok_and(|it| it.leaf.until_ms > now_ms)
                 };
-                if age > UNNAMED_KEPT
+                if age > ORPHAN_MIN_AGE
                     && !ids.contains(&id)
                     && !read(folder, &id)?.is_some_and(is_valid)
                 {
@@ -111,10 +115,10 @@ impl Vault {
             }
             Ok(())
         };
-        self.on_disk(sweep).await
+        self.run_blocking(sweep).await
     }
 
-    async fn on_disk<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
@@ -124,11 +128,14 @@ impl Vault {
     }
 }
 
-fn place(datacenter: peerage_types::id::DataCenterId, record: &replica::Path) -> Place<'_> {
-    Place { datacenter, path: record.as_str(), field: "key" }
+fn seal_context(
+    datacenter: peerage_types::id::DataCenterId,
+    record: &replica::Path,
+) -> SecretLocation<'_> {
+    SecretLocation { datacenter, path: record.as_str(), field: "key" }
 }
 
-fn write(folder: &Path, id: &str, pair: &Pair) -> io::Result<()> {
+fn write(folder: &Path, id: &str, pair: &KeyAndChain) -> io::Result<()> {
     if !folder.exists() {
         DirBuilder::new().mode(0o700).recursive(true).create(folder)?;
         File::open(folder.join(".."))?.sync_all()?;
@@ -140,7 +147,7 @@ fn write(folder: &Path, id: &str, pair: &Pair) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-fn read(folder: &Path, id: &str) -> io::Result<Option<Pair>> {
+fn read(folder: &Path, id: &str) -> io::Result<Option<KeyAndChain>> {
     // Validate the id, because any member can write it to a record.
     if id.len() != 32 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(None);

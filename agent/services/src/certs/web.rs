@@ -27,7 +27,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::choice::Choice;
+use super::sni::SniResolver;
 use super::{vault, x509};
 
 /// Store metadata key of the self-signed certificate and its private key.
@@ -35,24 +35,24 @@ pub const META_WEB: &str = "web";
 
 /// Lifetime of a self-signed certificate. Browsers accept no longer ones (CA/Browser Forum Baseline
 /// Requirements, section 6.3.2).
-const LASTS: Duration = Duration::from_secs(397 * 24 * 3600);
+const SELF_SIGNED_LIFETIME: Duration = Duration::from_secs(397 * 24 * 3600);
 
 /// Time before expiry at which a self-signed certificate is regenerated.
-const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+const RENEW_BEFORE_EXPIRY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Minimum interval between checks of the names and files.
-const LOOKED_FOR: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Grace period for a clock that is behind the stored certificate. A host without a hardware clock
 /// boots in the past and soon gets the time from the network. Until then the stored certificate is
 /// kept, so its known fingerprint survives.
-const DOUBTED_FOR: Duration = Duration::from_secs(3600);
+const CLOCK_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 /// The ALPN protocols that the node offers (RFC 7301).
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Maximum size of the stored certificate record, in bytes.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
+const STORED_BYTES_MAX: usize = 64 * 1024;
 
 /// The source of the certificate.
 pub enum Source {
@@ -91,7 +91,7 @@ pub enum CertificateError {
 }
 
 /// The certificate that is in use.
-pub struct Current {
+pub struct ActiveCertificate {
     /// The TLS configuration that serves it.
     pub config: Arc<ServerConfig>,
     /// The SHA-256 of the certificate, as browsers show it: `AB:CD:...`.
@@ -102,33 +102,33 @@ pub struct Current {
 
 /// The provider of the web UI's current certificate. Cheap to clone; clones share state.
 #[derive(Clone)]
-pub struct WebCertificate(Arc<Shared>);
+pub struct WebCertificate(Arc<WebCertificateInner>);
 
-struct Shared {
+struct WebCertificateInner {
     source: Source,
     store: Store,
     clock: Clock,
-    state: Mutex<State>,
+    state: Mutex<WebCertificateState>,
     /// The certificate that the settings assign to the web UI.
-    given: watch::Sender<Option<Arc<Current>>>,
+    assigned: watch::Sender<Option<Arc<ActiveCertificate>>>,
 }
 
 #[derive(Default)]
-struct State {
-    current: Option<Arc<Current>>,
+struct WebCertificateState {
+    current: Option<Arc<ActiveCertificate>>,
     /// The names, or the file versions, from which `current` was built.
     made_of: Vec<String>,
-    looked: Option<Instant>,
+    last_check: Option<Instant>,
     /// The stored self-signed certificate.
-    kept: Option<Kept>,
+    stored: Option<SelfSignedCertificate>,
     /// A provisional self-signed certificate, used but not stored while the clock may be wrong, and
     /// when it was created.
-    doubted: Option<(Instant, Kept)>,
+    provisional: Option<(Instant, SelfSignedCertificate)>,
 }
 
 /// A self-signed certificate in its stored form.
 #[derive(Clone, Serialize, Deserialize)]
-struct Kept {
+struct SelfSignedCertificate {
     #[serde(rename = "c")]
     certificate: ByteBuf,
     #[serde(rename = "k")]
@@ -140,44 +140,52 @@ struct Kept {
 impl WebCertificate {
     /// Creates a provider for `source`. `kept` is the stored value of [`META_WEB`].
     pub fn new(source: Source, kept: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
-        let kept = kept.and_then(|kept| codec::decode(kept, KEPT_BYTES_MAX).ok());
-        let state = Mutex::new(State { kept, ..State::default() });
-        Self(Arc::new(Shared { source, store, clock, state, given: watch::Sender::default() }))
+        let kept = kept.and_then(|kept| codec::decode(kept, STORED_BYTES_MAX).ok());
+        let state =
+            Mutex::new(WebCertificateState { stored: kept, ..WebCertificateState::default() });
+        Self(Arc::new(WebCertificateInner {
+            source,
+            store,
+            clock,
+            state,
+            assigned: watch::Sender::default(),
+        }))
     }
 
     /// Uses these certificates instead of the self-signed one for new connections. Open connections
     /// are not affected.
-    pub(super) fn replace(&self, pairs: &[vault::Pair]) -> Result<(), String> {
+    pub(super) fn replace(&self, pairs: &[vault::KeyAndChain]) -> Result<(), String> {
         let mut all = Vec::new();
         for pair in pairs {
-            let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(x509::unmade)?;
+            let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes())
+                .map_err(x509::generation_error)?;
             all.push((x509::certificates(&pair.chain)?, key));
         }
-        let given = used(all).map_err(|error| error.to_string())?;
-        self.0.given.send_replace(Some(given.into()));
+        let given = build_tls_config(all).map_err(|error| error.to_string())?;
+        self.0.assigned.send_replace(Some(given.into()));
         Ok(())
     }
 
     /// Reverts to the self-signed certificate.
     pub(super) fn withdraw(&self) {
-        self.0.given.send_replace(None);
+        self.0.assigned.send_replace(None);
     }
 
     /// Returns the current certificate. If a refresh fails, the previous one stays in use.
     ///
     /// # Errors
     /// [`CertificateError`] if there is no previous certificate.
-    pub async fn current(&self) -> Result<Arc<Current>, CertificateError> {
-        if let (Source::Own(_), Some(given)) = (&self.0.source, &*self.0.given.borrow()) {
+    pub async fn current(&self) -> Result<Arc<ActiveCertificate>, CertificateError> {
+        if let (Source::Own(_), Some(given)) = (&self.0.source, &*self.0.assigned.borrow()) {
             return Ok(given.clone());
         }
         let mut state = self.0.state.lock().await;
-        let is_new = state.looked.is_some_and(|looked| looked.elapsed() < LOOKED_FOR);
+        let is_new = state.last_check.is_some_and(|looked| looked.elapsed() < CHECK_INTERVAL);
         if let Some(current) = state.current.clone().filter(|_| is_new) {
             return Ok(current);
         }
-        state.looked = Some(Instant::now());
-        match (self.renewed(&mut state).await, state.current.clone()) {
+        state.last_check = Some(Instant::now());
+        match (self.refresh(&mut state).await, state.current.clone()) {
             (Ok(current), _) => Ok(current),
             (Err(error), Some(last)) => {
                 warn!(%error, "the last certificate stays in use");
@@ -187,46 +195,54 @@ impl WebCertificate {
         }
     }
 
-    async fn renewed(&self, state: &mut State) -> Result<Arc<Current>, CertificateError> {
+    async fn refresh(
+        &self,
+        state: &mut WebCertificateState,
+    ) -> Result<Arc<ActiveCertificate>, CertificateError> {
         let now_ms = self.0.clock.now().wall_ms;
         let made_of = match &self.0.source {
             Source::Own(names) => names(),
-            Source::Files { certificate, key } => vec![version(certificate)?, version(key)?],
+            Source::Files { certificate, key } => {
+                vec![file_version(certificate)?, file_version(key)?]
+            }
         };
         // Removing an address, which may come back, does not justify a new fingerprint.
         let is_for = |had: &[String]| made_of.iter().all(|name| had.contains(name));
-        let holds = |current: &Current| match &self.0.source {
+        let holds = |current: &ActiveCertificate| match &self.0.source {
             Source::Own(_) => is_for(&state.made_of) && is_fresh(current.expires_ms, now_ms),
             Source::Files { .. } => state.made_of == made_of,
         };
         if let Some(current) = state.current.clone().filter(|current| holds(current)) {
             if let Some((_, own)) =
-                state.doubted.take_if(|(since, _)| since.elapsed() >= DOUBTED_FOR)
+                state.provisional.take_if(|(since, _)| since.elapsed() >= CLOCK_GRACE_PERIOD)
             {
-                self.keep(state, own).await?;
+                self.store_self_signed(state, own).await?;
             }
             return Ok(current);
         }
         let (made_of, chain, key) = match &self.0.source {
             Source::Files { certificate, key: of_key } => {
-                let (chain, key) = read(certificate, of_key)?;
+                let (chain, key) = read_pem_files(certificate, of_key)?;
                 (made_of, chain, key)
             }
             Source::Own(_) => {
-                let ends_ms = |kept: &Kept| expires_ms(&kept.certificate).unwrap_or(0);
-                let usable = |kept: &&Kept| is_for(&kept.names) && is_fresh(ends_ms(kept), now_ms);
-                let own = match state.kept.as_ref().filter(usable) {
+                let ends_ms =
+                    |kept: &SelfSignedCertificate| expires_ms(&kept.certificate).unwrap_or(0);
+                let usable = |kept: &&SelfSignedCertificate| {
+                    is_for(&kept.names) && is_fresh(ends_ms(kept), now_ms)
+                };
+                let own = match state.stored.as_ref().filter(usable) {
                     Some(kept) => kept.clone(),
                     None => {
-                        let own = make(&made_of, now_ms)?;
+                        let own = generate_self_signed(&made_of, now_ms)?;
                         if state
-                            .kept
+                            .stored
                             .as_ref()
-                            .is_some_and(|kept| is_of_later(ends_ms(kept), now_ms))
+                            .is_some_and(|kept| is_from_the_future(ends_ms(kept), now_ms))
                         {
-                            state.doubted = Some((Instant::now(), own.clone()));
+                            state.provisional = Some((Instant::now(), own.clone()));
                         } else {
-                            self.keep(state, own.clone()).await?;
+                            self.store_self_signed(state, own.clone()).await?;
                         }
                         own
                     }
@@ -235,7 +251,7 @@ impl WebCertificate {
                 (own.names, vec![CertificateDer::from(own.certificate.into_vec())], key.into())
             }
         };
-        let current = Arc::new(used(vec![(chain, key)])?);
+        let current = Arc::new(build_tls_config(vec![(chain, key)])?);
         info!(
             fingerprint = current.fingerprint,
             until = rfc3339(current.expires_ms),
@@ -245,29 +261,36 @@ impl WebCertificate {
         Ok(current)
     }
 
-    async fn keep(&self, state: &mut State, own: Kept) -> Result<(), StoreError> {
+    async fn store_self_signed(
+        &self,
+        state: &mut WebCertificateState,
+        own: SelfSignedCertificate,
+    ) -> Result<(), StoreError> {
         let value = codec::encode(&own);
         self.0.store.commit(vec![Write::Meta { name: META_WEB, value }]).await?;
-        state.kept = Some(own);
+        state.stored = Some(own);
         Ok(())
     }
 }
 
 /// Returns whether a self-signed certificate can stay in use.
 fn is_fresh(expires_ms: u64, now_ms: u64) -> bool {
-    let is_old = now_ms.saturating_add(RENEWED_BEFORE.as_millis() as u64) >= expires_ms;
-    !is_old && !is_of_later(expires_ms, now_ms)
+    let is_old = now_ms.saturating_add(RENEW_BEFORE_EXPIRY.as_millis() as u64) >= expires_ms;
+    !is_old && !is_from_the_future(expires_ms, now_ms)
 }
 
 /// Returns whether a self-signed certificate expires later than one generated now would. Either the
 /// clock was ahead when it was generated, so browsers do not accept it yet, or the clock is behind
 /// now.
-fn is_of_later(expires_ms: u64, now_ms: u64) -> bool {
-    expires_ms > now_ms.saturating_add(LASTS.as_millis() as u64)
+fn is_from_the_future(expires_ms: u64, now_ms: u64) -> bool {
+    expires_ms > now_ms.saturating_add(SELF_SIGNED_LIFETIME.as_millis() as u64)
 }
 
 /// Generates a self-signed certificate for these names and addresses.
-fn make(names: &[String], now_ms: u64) -> Result<Kept, rcgen::Error> {
+fn generate_self_signed(
+    names: &[String],
+    now_ms: u64,
+) -> Result<SelfSignedCertificate, rcgen::Error> {
     let mut parameters = CertificateParams::new(names)?;
     let name = names.first().cloned().unwrap_or_default();
     parameters.distinguished_name = rcgen::DistinguishedName::new();
@@ -276,13 +299,14 @@ fn make(names: &[String], now_ms: u64) -> Result<Kept, rcgen::Error> {
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     // Backdate by a day, because a browser's clock may be behind.
     const DAY_MS: u64 = 24 * 3600 * 1000;
-    let (year, month, first) = day(now_ms.saturating_sub(DAY_MS));
+    let (year, month, first) = calendar_date(now_ms.saturating_sub(DAY_MS));
     parameters.not_before = rcgen::date_time_ymd(year, month, first);
-    let (year, month, last) = day(now_ms + LASTS.as_millis() as u64 - DAY_MS);
+    let (year, month, last) =
+        calendar_date(now_ms + SELF_SIGNED_LIFETIME.as_millis() as u64 - DAY_MS);
     parameters.not_after = rcgen::date_time_ymd(year, month, last);
     let key = KeyPair::generate()?;
     let certificate = parameters.self_signed(&key)?;
-    Ok(Kept {
+    Ok(SelfSignedCertificate {
         certificate: ByteBuf::from(certificate.der().to_vec()),
         key: ByteBuf::from(key.serialize_der()),
         names: names.to_vec(),
@@ -294,7 +318,7 @@ fn expires_ms(certificate: &[u8]) -> Option<u64> {
 }
 
 /// Returns the year, month and day of a Unix time in milliseconds.
-fn day(ms: u64) -> (i32, u8, u8) {
+fn calendar_date(ms: u64) -> (i32, u8, u8) {
     let text = rfc3339(ms);
     let part = |from: usize, to: usize| text.get(from..to).and_then(|part| part.parse().ok());
     let part = |from, to| part(from, to).unwrap_or(1_u16);
@@ -302,19 +326,19 @@ fn day(ms: u64) -> (i32, u8, u8) {
 }
 
 /// Returns a string that changes whenever the file's content does.
-fn version(file: &Path) -> Result<String, CertificateError> {
-    let found = fs::metadata(file).map_err(|error| unreadable(file, &error))?;
+fn file_version(file: &Path) -> Result<String, CertificateError> {
+    let found = fs::metadata(file).map_err(|error| file_error(file, &error))?;
     Ok(format!("{}-{}-{}.{}", found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
 }
 
-fn unreadable(file: &Path, error: &io::Error) -> CertificateError {
+fn file_error(file: &Path, error: &io::Error) -> CertificateError {
     CertificateError::File { file: file.to_owned(), cause: error.to_string() }
 }
 
-type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type DerChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn read(certificate: &Path, key: &Path) -> Result<Pair, CertificateError> {
-    let bytes = |file: &Path| fs::read(file).map_err(|error| unreadable(file, &error));
+fn read_pem_files(certificate: &Path, key: &Path) -> Result<DerChainAndKey, CertificateError> {
+    let bytes = |file: &Path| fs::read(file).map_err(|error| file_error(file, &error));
     let wrong = |file: &Path, what: &str| {
         let cause = format!("it holds no {what} in PEM");
         CertificateError::File { file: file.to_owned(), cause }
@@ -327,7 +351,7 @@ fn read(certificate: &Path, key: &Path) -> Result<Pair, CertificateError> {
 }
 
 /// Builds the TLS configuration for these certificates. The first is the default.
-fn used(pairs: Vec<Pair>) -> Result<Current, CertificateError> {
+fn build_tls_config(pairs: Vec<DerChainAndKey>) -> Result<ActiveCertificate, CertificateError> {
     let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|it| it.to_vec());
     let (first, mut all) = (first.unwrap_or_default(), Vec::new());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -338,9 +362,9 @@ fn used(pairs: Vec<Pair>) -> Result<Current, CertificateError> {
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Choice(all)));
+        .with_cert_resolver(Arc::new(SniResolver(all)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
-    Ok(Current {
+    Ok(ActiveCertificate {
         config: Arc::new(config),
         fingerprint: x509::fingerprint(&first),
         expires_ms: expires_ms(&first).unwrap_or(0),
@@ -356,13 +380,13 @@ mod tests {
     use super::*;
 
     fn store() -> Store {
-        let (store, owner) = Store::over(MemoryDisk::default(), "/nowhere".into());
+        let (store, owner) = Store::with_disk(MemoryDisk::default(), "/nowhere".into());
         tokio::spawn(owner.serve(|| Duration::ZERO));
         store
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_own_certificate_stays_until_the_nodes_names_change() {
+    async fn self_signed_certificate_changes_with_new_names_or_age() {
         let names = Arc::new(Shared::new(vec!["pve-1".to_owned(), "10.0.0.1".to_owned()]));
         let shown = names.clone();
         let source = Source::Own(Box::new(move || shown.lock().unwrap().clone()));
@@ -370,33 +394,33 @@ mod tests {
         let certificate = WebCertificate::new(source, None, store(), clock);
         let first = certificate.current().await.unwrap();
         assert_eq!(first.fingerprint.len(), 32 * 3 - 1);
-        tokio::time::advance(LOOKED_FOR * 2).await;
+        tokio::time::advance(CHECK_INTERVAL * 2).await;
         assert_eq!(certificate.current().await.unwrap().fingerprint, first.fingerprint);
         names.lock().unwrap().push("10.0.0.2".to_owned());
-        tokio::time::advance(LOOKED_FOR * 2).await;
+        tokio::time::advance(CHECK_INTERVAL * 2).await;
         assert_ne!(certificate.current().await.unwrap().fingerprint, first.fingerprint);
-        tokio::time::advance(LASTS - RENEWED_BEFORE).await;
+        tokio::time::advance(SELF_SIGNED_LIFETIME - RENEW_BEFORE_EXPIRY).await;
         let later = certificate.current().await.unwrap();
         assert!(later.expires_ms > first.expires_ms + 300 * 24 * 3600 * 1000);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_goes_is_no_reason_for_another_certificate() {
+    async fn removed_address_keeps_the_certificate() {
         let names = Arc::new(Shared::new(vec!["pve-1".to_owned(), "10.0.0.1".to_owned()]));
         let shown = names.clone();
         let source = Source::Own(Box::new(move || shown.lock().unwrap().clone()));
         let certificate = WebCertificate::new(source, None, store(), Clock::start());
         let first = certificate.current().await.unwrap();
         names.lock().unwrap().pop();
-        tokio::time::advance(LOOKED_FOR * 2).await;
+        tokio::time::advance(CHECK_INTERVAL * 2).await;
         assert_eq!(certificate.current().await.unwrap().fingerprint, first.fingerprint);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_is_behind_at_the_start_costs_no_certificate_unless_it_stays_so() {
+    async fn slow_clock_replaces_stored_certificate_only_after_grace() {
         const DAY_MS: u64 = 24 * 3600 * 1000;
         let now_ms = 1_800_000_000_000;
-        let known = make(&["pve-1".to_owned()], now_ms).unwrap();
+        let known = generate_self_signed(&["pve-1".to_owned()], now_ms).unwrap();
         let kept = codec::encode(&known);
         let from = |now_ms| {
             let source = Source::Own(Box::new(|| vec!["pve-1".to_owned()]));
@@ -408,20 +432,20 @@ mod tests {
         assert_ne!(other.fingerprint, first.fingerprint);
         let is_kept = async || {
             let state = behind.0.state.lock().await;
-            state.kept.as_ref().is_some_and(|kept| kept.certificate == known.certificate)
+            state.stored.as_ref().is_some_and(|kept| kept.certificate == known.certificate)
         };
         assert!(is_kept().await);
-        tokio::time::advance(DOUBTED_FOR).await;
+        tokio::time::advance(CLOCK_GRACE_PERIOD).await;
         assert_eq!(behind.current().await.unwrap().fingerprint, other.fingerprint);
         assert!(!is_kept().await, "the clock was ahead when that one was made");
     }
 
     #[tokio::test]
-    async fn a_certificate_in_files_is_followed_and_a_broken_one_changes_nothing() {
+    async fn certificate_files_are_reloaded_unless_broken() {
         let folder = tempfile::tempdir().unwrap();
         let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
         let write = |name: &str| {
-            let kept = make(&[name.to_owned()], 1_800_000_000_000).unwrap();
+            let kept = generate_self_signed(&[name.to_owned()], 1_800_000_000_000).unwrap();
             fs::write(&certificate, pem("CERTIFICATE", &kept.certificate)).unwrap();
             fs::write(&key, pem("PRIVATE KEY", &kept.key)).unwrap();
         };
@@ -432,11 +456,11 @@ mod tests {
         write("a.example.org");
         let first = web.current().await.unwrap();
         write("b.example.org");
-        web.0.state.lock().await.looked = None;
+        web.0.state.lock().await.last_check = None;
         let second = web.current().await.unwrap();
         assert_ne!(first.fingerprint, second.fingerprint);
         fs::write(&certificate, "half a file").unwrap();
-        web.0.state.lock().await.looked = None;
+        web.0.state.lock().await.last_check = None;
         assert_eq!(web.current().await.unwrap().fingerprint, second.fingerprint);
     }
 

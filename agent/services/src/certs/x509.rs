@@ -20,7 +20,7 @@ const CHAIN_MAX: usize = 10;
 
 /// Generates a PKCS #8 private key. An RSA key can take seconds.
 pub fn generate(kind: KeyType) -> Result<String, String> {
-    let ecdsa = |curve| Ok(KeyPair::generate_for(curve).map_err(unmade)?.serialize_pem());
+    let ecdsa = |curve| Ok(KeyPair::generate_for(curve).map_err(generation_error)?.serialize_pem());
     let bits = match kind {
         KeyType::P256 => return ecdsa(&rcgen::PKCS_ECDSA_P256_SHA256),
         KeyType::P384 => return ecdsa(&rcgen::PKCS_ECDSA_P384_SHA384),
@@ -28,8 +28,8 @@ pub fn generate(kind: KeyType) -> Result<String, String> {
         KeyType::Rsa3072 => 3072,
         KeyType::Rsa4096 => 4096,
     };
-    let key = rsa::PrivateKey::new(&mut rand::rng(), bits).map_err(unmade)?;
-    Ok(pem("PRIVATE KEY", key.to_pkcs8_der().map_err(unmade)?.as_bytes()))
+    let key = rsa::PrivateKey::new(&mut rand::rng(), bits).map_err(generation_error)?;
+    Ok(pem("PRIVATE KEY", key.to_pkcs8_der().map_err(generation_error)?.as_bytes()))
 }
 
 /// Returns the id of a private key: the first half of the SHA-256 of its public key.
@@ -48,11 +48,11 @@ fn id_of(public_key: &[u8]) -> String {
 }
 
 /// Builds a certificate signing request (RFC 2986), in DER.
-pub(super) fn request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
-    let mut parameters = CertificateParams::new(names).map_err(unmade)?;
+pub(super) fn signing_request(key: &str, names: &[String]) -> Result<Vec<u8>, String> {
+    let mut parameters = CertificateParams::new(names).map_err(generation_error)?;
     parameters.distinguished_name = DistinguishedName::new();
-    let request = parameters.serialize_request(&KeyPair::from_pem(key).map_err(unmade)?);
-    Ok(request.map_err(unmade)?.der().to_vec())
+    let request = parameters.serialize_request(&KeyPair::from_pem(key).map_err(generation_error)?);
+    Ok(request.map_err(generation_error)?.der().to_vec())
 }
 
 /// A certificate chain that has been checked against its private key.
@@ -107,7 +107,7 @@ pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
             ParsedExtension::SubjectAlternativeName(all) => {
-                names.extend(all.general_names.iter().filter_map(name));
+                names.extend(all.general_names.iter().filter_map(subject_alt_name));
             }
             ParsedExtension::AuthorityKeyIdentifier(authority) => {
                 renewal_id = authority.key_identifier.as_ref().map(|id| {
@@ -136,7 +136,7 @@ pub fn fingerprint(der: &[u8]) -> String {
     Vec::from_iter(Sha256::digest(der).iter().map(|byte| format!("{byte:02X}"))).join(":")
 }
 
-fn name(name: &GeneralName) -> Option<String> {
+fn subject_alt_name(name: &GeneralName) -> Option<String> {
     match *name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
         GeneralName::IPAddress(bytes) => {
@@ -157,6 +157,6 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
-pub(super) fn unmade(error: impl std::fmt::Display) -> String {
+pub(super) fn generation_error(error: impl std::fmt::Display) -> String {
     format!("a key or a certificate cannot be made: {error}")
 }

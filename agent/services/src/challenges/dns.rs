@@ -34,7 +34,7 @@ pub(super) enum DnsError {
     #[error(
         "the name server {0} does not answer ({1}): check it, or set `resolvers` and `nameservers` of the plugin"
     )]
-    Silent(SocketAddr, io::Error),
+    NoResponse(SocketAddr, io::Error),
     #[error("the name server {0} does not serve this name")]
     NotServed(SocketAddr),
     #[error("the name server {0} answers {code}", code = mnemonic(*.1))]
@@ -45,7 +45,7 @@ pub(super) enum DnsError {
 
 /// A resolver that uses a plugin's name servers. It caches delegations, so create a new one for
 /// each use.
-pub(super) struct Dns {
+pub(super) struct ChallengeResolver {
     /// Never empty.
     resolvers: Vec<SocketAddr>,
     nameservers: Vec<SocketAddr>,
@@ -54,12 +54,12 @@ pub(super) struct Dns {
     zones: Mutex<BTreeMap<Name, Vec<SocketAddr>>>,
 }
 
-impl Dns {
+impl ChallengeResolver {
     pub(super) async fn of(plugin: &Plugin) -> Self {
         let mut resolvers = plugin.resolvers.clone();
         if resolvers.is_empty() {
             let file = tokio::fs::read_to_string("/etc/resolv.conf").await;
-            resolvers = resolvers_in(&file.unwrap_or_default());
+            resolvers = parse_resolv_conf(&file.unwrap_or_default());
         }
         Self { resolvers, nameservers: plugin.nameservers.clone(), zones: Mutex::default() }
     }
@@ -70,7 +70,7 @@ impl Dns {
     }
 
     /// Follows CNAMEs, and returns the final name with its records of this type.
-    pub(super) async fn follow(
+    pub(super) async fn resolve(
         &self,
         name: &Name,
         kind: RecordType,
@@ -81,7 +81,7 @@ impl Dns {
             let reply = match query_any(&servers, &name, kind).await {
                 // A CNAME may point outside the plugin's servers, and a firewall may allow only the
                 // resolvers.
-                Err(error @ (DnsError::NotServed(_) | DnsError::Silent(..)))
+                Err(error @ (DnsError::NotServed(_) | DnsError::NoResponse(..)))
                     if servers != self.resolvers =>
                 {
                     query_any(&self.resolvers, &name, kind).await.map_err(|_| error)?
@@ -103,8 +103,8 @@ impl Dns {
         }
         let name = parse_name(host)?;
         let both = tokio::try_join!(
-            self.follow(&name, RecordType::AAAA),
-            self.follow(&name, RecordType::A)
+            self.resolve(&name, RecordType::AAAA),
+            self.resolve(&name, RecordType::A)
         );
         let ((_, six), (_, four)) = both.map_err(|error| error.to_string())?;
         let addresses: Vec<_> = six.iter().chain(&four).filter_map(RData::ip_addr).collect();
@@ -142,7 +142,7 @@ impl Dns {
                 return self.resolvers.clone();
             }
             Ok(reply) => records(&reply, zone, RecordType::NS),
-            Err(DnsError::Silent(..)) => return self.resolvers.clone(),
+            Err(DnsError::NoResponse(..)) => return self.resolvers.clone(),
             Err(_) => Vec::new(),
         };
         let mut queries = Vec::new();
@@ -175,7 +175,7 @@ pub(super) async fn query(
             exchange(server, &message.to_vec().map_err(io::Error::other)?, QUERY_TIMEOUT).await?;
         Message::from_vec(&reply).map_err(io::Error::other)
     };
-    let reply = asking.await.map_err(|error| DnsError::Silent(server, error))?;
+    let reply = asking.await.map_err(|error| DnsError::NoResponse(server, error))?;
     let has = |kind| reply.authorities.iter().any(|record| record.record_type() == kind);
     let is_referral = reply.answers.is_empty()
         && !reply.authoritative
@@ -219,8 +219,8 @@ pub(super) fn ancestry(name: &Name) -> Vec<Name> {
 }
 
 pub(super) fn parse_name(text: &str) -> Result<Name, String> {
-    let mut name =
-        Name::from_ascii(text).map_err(|error| format!("{text} is not a valid DNS name: {error}"))?;
+    let mut name = Name::from_ascii(text)
+        .map_err(|error| format!("{text} is not a valid DNS name: {error}"))?;
     name.set_fqdn(true);
     Ok(name)
 }
@@ -231,7 +231,7 @@ pub(super) fn challenge_name(domain: &str) -> Result<Name, String> {
 }
 
 /// Formats a name in lowercase without the trailing dot.
-pub(super) fn shown(name: &Name) -> String {
+pub(super) fn display_name(name: &Name) -> String {
     name.to_lowercase().to_ascii().trim_end_matches('.').to_owned()
 }
 
@@ -241,7 +241,7 @@ pub(super) fn mnemonic(code: impl std::fmt::Debug) -> String {
 }
 
 /// Parses the name servers from a `resolv.conf`. Defaults to localhost, like the C library.
-pub(super) fn resolvers_in(file: &str) -> Vec<SocketAddr> {
+pub(super) fn parse_resolv_conf(file: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let address = line.strip_prefix("nameserver")?.split_whitespace().next()?;
         Some(SocketAddr::new(address.parse().ok()?, PORT))

@@ -15,9 +15,9 @@ use peerage_types::address::bracketed;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::dns::Dns;
+use super::dns::ChallengeResolver;
 use super::transport::lacks_route;
-use crate::outside::{Http, Outside};
+use crate::egress::{Egress, Http};
 
 const REDIRECTS_MAX: usize = 10;
 const BODY_BYTES_MAX: usize = 1024;
@@ -30,20 +30,20 @@ pub(super) const ADDRESSES_MAX: usize = 32;
 
 /// The reason why a pre-flight check failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum PreflightError {
     #[error("not checked: this node has no IPv6 route to it")]
     NoRoute,
     #[error("{0}")]
     Wrong(String),
 }
 
-impl<T: Into<String>> From<T> for Fault {
+impl<T: Into<String>> From<T> for PreflightError {
     fn from(why: T) -> Self {
         Self::Wrong(why.into())
     }
 }
 
-enum Served {
+enum ChallengeHttpResponse {
     /// The response body. Empty if it is too long or truncated.
     Body(Bytes),
     Redirect(String),
@@ -51,26 +51,26 @@ enum Served {
 
 /// Checks that an address serves the key authorization. The caller must apply a timeout.
 pub(super) async fn fetch(
-    dns: &Dns,
+    dns: &ChallengeResolver,
     address: SocketAddr,
     challenge: &Challenge,
     thumbprint: &str,
-) -> Result<(), Fault> {
+) -> Result<(), PreflightError> {
     let Challenge { name, token } = challenge;
     let is_public = address.port() == HTTP_PORT;
     let port = if is_public { String::new() } else { format!(":{}", address.port()) };
     let url = format!("http://{}{port}{WELL_KNOWN}{token}", bracketed(name));
     let mut url: Uri = url.parse().map_err(|_| format!("{name} is not a valid host name"))?;
     let stream = match TcpStream::connect(address).await {
-        Err(error) if lacks_route(address, &error) => return Err(Fault::NoRoute),
+        Err(error) if lacks_route(address, &error) => return Err(PreflightError::NoRoute),
         stream => stream.map_err(|error| {
             format!("no connection: {error}; check the DNS record and the firewall")
         })?,
     };
     let mut served = get(stream, &url).await?;
     for _ in 0..REDIRECTS_MAX {
-        let Served::Redirect(location) = &served else { break };
-        url = redirected(&url, location)
+        let ChallengeHttpResponse::Redirect(location) = &served else { break };
+        url = resolve_redirect(&url, location)
             .ok_or("it redirects to something that is no HTTP address")?;
         let (host, port) = endpoint(&url);
         if is_public && ![HTTP_PORT, HTTPS_PORT].contains(&port) {
@@ -79,24 +79,30 @@ pub(super) async fn fetch(
             );
         }
         let same_server = host.eq_ignore_ascii_case(name).then_some(address.ip());
-        let followed = follow(dns, &url, same_server).await;
+        let followed = follow_redirect(dns, &url, same_server).await;
         served =
             followed.map_err(|why| format!("after a redirect to {host}, port {port}: {why}"))?;
     }
     match served {
-        Served::Body(body)
+        ChallengeHttpResponse::Body(body)
             if body.trim_ascii_end() == key_authorization(token, thumbprint).as_bytes() =>
         {
             Ok(())
         }
-        Served::Body(_) => {
+        ChallengeHttpResponse::Body(_) => {
             Err("the answer is not the key authorization: another server answers there".into())
         }
-        Served::Redirect(_) => Err(format!("it redirects more than {REDIRECTS_MAX} times").into()),
+        ChallengeHttpResponse::Redirect(_) => {
+            Err(format!("it redirects more than {REDIRECTS_MAX} times").into())
+        }
     }
 }
 
-async fn follow(dns: &Dns, url: &Uri, same_server: Option<IpAddr>) -> Result<Served, String> {
+async fn follow_redirect(
+    dns: &ChallengeResolver,
+    url: &Uri,
+    same_server: Option<IpAddr>,
+) -> Result<ChallengeHttpResponse, String> {
     let (host, port) = endpoint(url);
     let addresses = match same_server {
         Some(ip) => vec![ip],
@@ -108,14 +114,14 @@ async fn follow(dns: &Dns, url: &Uri, same_server: Option<IpAddr>) -> Result<Ser
     if url.scheme_str() != Some("https") {
         return get(stream, url).await;
     }
-    let stream = Outside::default().secure_any(stream, host).await;
+    let stream = Egress::default().handshake_unverified(stream, host).await;
     get(stream.map_err(|error| format!("TLS failed: {error}"))?, url).await
 }
 
 async fn get(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     url: &Uri,
-) -> Result<Served, String> {
+) -> Result<ChallengeHttpResponse, String> {
     let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
         .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
         .header(USER_AGENT, concat!("peerage/", env!("CARGO_PKG_VERSION")))
@@ -123,15 +129,15 @@ async fn get(
         .body(Full::<Bytes>::default())
         .map_err(|error| error.to_string())?;
     let silent = |error: hyper::Error| format!("the server gave no answer: {error}");
-    let mut http = Http::over(stream).await.map_err(silent)?;
+    let mut http = Http::handshake(stream).await.map_err(silent)?;
     let (head, body) = http.send(request).await.map_err(silent)?.into_parts();
     match (head.status, head.headers.get(LOCATION).and_then(|value| value.to_str().ok())) {
         (StatusCode::OK, _) => {
             let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-            Ok(Served::Body(body.map(|body| body.to_bytes()).unwrap_or_default()))
+            Ok(ChallengeHttpResponse::Body(body.map(|body| body.to_bytes()).unwrap_or_default()))
         }
         (status, Some(location)) if status.is_redirection() => {
-            Ok(Served::Redirect(location.into()))
+            Ok(ChallengeHttpResponse::Redirect(location.into()))
         }
         (status, _) => {
             Err(format!("the server answered {status}: check how it serves {WELL_KNOWN}"))
@@ -145,7 +151,7 @@ fn endpoint(url: &Uri) -> (&str, u16) {
 }
 
 /// Resolves a `Location` header against a URL. Returns `None` unless the result is http or https.
-pub(super) fn redirected(from: &Uri, location: &str) -> Option<Uri> {
+pub(super) fn resolve_redirect(from: &Uri, location: &str) -> Option<Uri> {
     let (scheme, authority, path) = (from.scheme_str()?, from.authority()?, from.path());
     let url = match location {
         _ if location.starts_with("//") => format!("{scheme}:{location}"),

@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_helper::Hands;
+use peerage_helper::HelperClient;
 use peerage_model::certs::challenge::{NAMES_MAX, key_authorization};
 use peerage_model::certs::{Method, Plugin};
-use peerage_model::hands::Request;
+use peerage_model::helper::Request;
 use peerage_types::id::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::listener::{Answers, Listener};
+use super::listener::{Http01Listener, LeasedHosts};
 
 /// Time that a lease lasts beyond the pre-flight check, for the CA to validate.
 pub(super) const VALIDATION_MAX: Duration = Duration::from_secs(300);
@@ -35,32 +35,32 @@ const FILES_MAX: usize = 2 * NAMES_MAX;
 const CLOSED_MAX: usize = 64;
 
 /// Timeout for the helper to open a port or write a file.
-const HANDS_TIMEOUT: Duration = Duration::from_secs(10);
+const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The member that requested a lease, and the id that it chose.
 type LeaseId = (NodeId, u64);
 
 pub(super) struct Leases {
-    hands: Hands,
+    helper: HelperClient,
     /// Held while ports and files change, so that an ending lease cannot undo the work of a new
     /// one.
-    table: Mutex<Table>,
+    table: Mutex<LeaseTable>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Table {
+struct LeaseTable {
     /// Oldest first.
     leases: Vec<Lease>,
-    listeners: BTreeMap<Place, Listener>,
+    listeners: BTreeMap<ChallengeEndpoint, Http01Listener>,
     /// Recently closed leases. Each request has its own stream, so a close can overtake its lease.
     closed: VecDeque<LeaseId>,
 }
 
 struct Lease {
     id: LeaseId,
-    place: Place,
-    answers: Arc<Answers>,
+    place: ChallengeEndpoint,
+    answers: Arc<LeasedHosts>,
     /// The tokens whose files may exist.
     files: BTreeSet<String>,
     until: Instant,
@@ -68,15 +68,15 @@ struct Lease {
 
 /// The way in which a node serves challenges.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum ChallengeEndpoint {
     Standalone,
     Proxy(SocketAddr),
     Webroot(PathBuf),
 }
 
 impl Leases {
-    pub(super) fn new(hands: Hands) -> Self {
-        Self { hands, table: Mutex::default(), changed: Notify::new() }
+    pub(super) fn new(helper: HelperClient) -> Self {
+        Self { helper, table: Mutex::default(), changed: Notify::new() }
     }
 
     /// Creates or renews a lease, and writes the token files if the plugin uses a webroot.
@@ -84,13 +84,13 @@ impl Leases {
         &self,
         id: LeaseId,
         plugin: &Plugin,
-        answers: Answers,
+        answers: LeasedHosts,
         tokens: Vec<String>,
     ) -> Result<(), String> {
         let place = match &plugin.method {
-            Method::Standalone => Place::Standalone,
-            Method::Proxy { listen } => Place::Proxy(*listen),
-            Method::Webroot { path } => Place::Webroot(path.clone()),
+            Method::Standalone => ChallengeEndpoint::Standalone,
+            Method::Proxy { listen } => ChallengeEndpoint::Proxy(*listen),
+            Method::Webroot { path } => ChallengeEndpoint::Webroot(path.clone()),
             Method::Rfc2136 { .. } | Method::Exec { .. } => {
                 return Err("the plugin is for dns-01".into());
             }
@@ -109,12 +109,12 @@ impl Leases {
             }
             let (answers, files) = (Arc::new(answers), BTreeSet::new());
             table.leases.push(Lease { id, place, answers, files, until });
-            table.tell_listeners();
+            table.update_listeners();
         }
         let lease = &mut table.leases[index];
         lease.until = until;
         self.changed.notify_one();
-        let Place::Webroot(root) = &lease.place else { return Ok(()) };
+        let ChallengeEndpoint::Webroot(root) = &lease.place else { return Ok(()) };
         for token in tokens {
             if lease.files.len() >= FILES_MAX {
                 return Err(format!("an order may write only {FILES_MAX} files"));
@@ -130,7 +130,8 @@ impl Leases {
     /// the agent.
     pub(super) async fn withdraw(&self, plugin: &Plugin, tokens: Vec<String>) {
         let Method::Webroot { path } = &plugin.method else { return };
-        let (mut table, place) = (self.table.lock().await, Place::Webroot(path.clone()));
+        let (mut table, place) =
+            (self.table.lock().await, ChallengeEndpoint::Webroot(path.clone()));
         if self.remove_files(path, &tokens).await {
             for lease in table.leases.iter_mut().filter(|lease| lease.place == place) {
                 lease.files.retain(|token| !tokens.contains(token));
@@ -143,14 +144,14 @@ impl Leases {
         table.closed.push_front(id);
         table.closed.truncate(CLOSED_MAX);
         self.changed.notify_one();
-        self.end(&mut table, |lease| lease.id == id).await;
+        self.end_matching(&mut table, |lease| lease.id == id).await;
     }
 
     /// Ends each lease when it expires. Never returns.
-    pub(super) async fn expire(&self) {
+    pub(super) async fn run_expiry(&self) {
         loop {
             let mut table = self.table.lock().await;
-            self.end(&mut table, |lease| lease.until <= Instant::now()).await;
+            self.end_matching(&mut table, |lease| lease.until <= Instant::now()).await;
             let next = table.leases.iter().map(|lease| lease.until).min();
             drop(table);
             match next {
@@ -160,15 +161,17 @@ impl Leases {
         }
     }
 
-    async fn end(&self, table: &mut Table, is_over: impl Fn(&Lease) -> bool) {
+    async fn end_matching(&self, table: &mut LeaseTable, is_over: impl Fn(&Lease) -> bool) {
         while let Some(index) = table.leases.iter().position(&is_over) {
             let Lease { place, mut files, .. } = table.leases.remove(index);
-            table.tell_listeners();
-            if let Place::Webroot(root) = &place {
+            table.update_listeners();
+            if let ChallengeEndpoint::Webroot(root) = &place {
                 // Keep files that a node which took over the order still needs.
-                files.retain(|token| table.at(&place).all(|lease| !lease.files.contains(token)));
+                files.retain(|token| {
+                    table.leases_at(&place).all(|lease| !lease.files.contains(token))
+                });
                 self.remove_files(root, &Vec::from_iter(files)).await;
-            } else if table.at(&place).count() == 0
+            } else if table.leases_at(&place).count() == 0
                 && let Some(listener) = table.listeners.remove(&place)
             {
                 listener.stop().await;
@@ -176,16 +179,20 @@ impl Leases {
         }
     }
 
-    async fn listen(&self, place: &Place) -> Result<Option<Listener>, String> {
+    async fn listen(&self, place: &ChallengeEndpoint) -> Result<Option<Http01Listener>, String> {
         let socket = match place {
-            Place::Webroot(_) => return Ok(None),
-            Place::Standalone => TcpListener::from_std(in_time(self.hands.listen()).await?)
-                .map_err(|error| format!("the socket from the helper is unusable: {error}"))?,
-            Place::Proxy(address) => TcpListener::bind(address).await.map_err(|error| {
-                format!("it cannot listen on {address}: {error}; change `listen` of the plugin")
-            })?,
+            ChallengeEndpoint::Webroot(_) => return Ok(None),
+            ChallengeEndpoint::Standalone => {
+                TcpListener::from_std(with_helper_timeout(self.helper.listen()).await?)
+                    .map_err(|error| format!("the socket from the helper is unusable: {error}"))?
+            }
+            ChallengeEndpoint::Proxy(address) => {
+                TcpListener::bind(address).await.map_err(|error| {
+                    format!("it cannot listen on {address}: {error}; change `listen` of the plugin")
+                })?
+            }
         };
-        Ok(Some(Listener::start(socket, matches!(place, Place::Proxy(_)))))
+        Ok(Some(Http01Listener::start(socket, matches!(place, ChallengeEndpoint::Proxy(_)))))
     }
 
     /// Removes the files of these tokens. Returns whether all were removed.
@@ -206,11 +213,16 @@ impl Leases {
         token: String,
         text: Option<String>,
     ) -> Result<bool, String> {
-        in_time(self.hands.ask(&Request::Webroot { root: root.to_owned(), token, text })).await
+        with_helper_timeout(self.helper.request(&Request::Webroot {
+            root: root.to_owned(),
+            token,
+            text,
+        }))
+        .await
     }
 }
 
-impl Table {
+impl LeaseTable {
     fn admit(&self, id: LeaseId) -> Result<(), &'static str> {
         let of_asker = self.leases.iter().filter(|lease| lease.id.0 == id.0).count();
         if self.closed.contains(&id) {
@@ -222,18 +234,20 @@ impl Table {
         }
     }
 
-    fn at(&self, place: &Place) -> impl Iterator<Item = &Lease> {
+    fn leases_at(&self, place: &ChallengeEndpoint) -> impl Iterator<Item = &Lease> {
         self.leases.iter().filter(move |lease| lease.place == *place)
     }
 
-    fn tell_listeners(&self) {
+    fn update_listeners(&self) {
         for (place, listener) in &self.listeners {
-            listener.answer(self.at(place).map(|lease| lease.answers.clone()).collect());
+            listener.set_leases(self.leases_at(place).map(|lease| lease.answers.clone()).collect());
         }
     }
 }
 
-async fn in_time<T>(asking: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+async fn with_helper_timeout<T>(
+    asking: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
     let silent = "its privileged helper does not answer: see `systemctl status peerage-hands`";
-    timeout(HANDS_TIMEOUT, asking).await.map_err(|_| silent)?
+    timeout(HELPER_TIMEOUT, asking).await.map_err(|_| silent)?
 }

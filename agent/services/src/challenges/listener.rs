@@ -35,20 +35,20 @@ const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The hosts of one lease, and the thumbprint of the account that validates them.
-pub(super) struct Answers {
+pub(super) struct LeasedHosts {
     pub(super) hosts: Vec<String>,
     pub(super) thumbprint: String,
 }
 
 /// The host sets of all leases on a port, oldest first.
-type Leased = Vec<Arc<Answers>>;
+type PortLeases = Vec<Arc<LeasedHosts>>;
 
-pub(super) struct Listener {
-    leased: watch::Sender<Leased>,
+pub(super) struct Http01Listener {
+    leased: watch::Sender<PortLeases>,
     task: AbortOnDropHandle<()>,
 }
 
-impl Listener {
+impl Http01Listener {
     pub(super) fn start(socket: TcpListener, is_proxied: bool) -> Self {
         let (leased, seen) = watch::channel(Vec::new());
         Self {
@@ -57,7 +57,7 @@ impl Listener {
         }
     }
 
-    pub(super) fn answer(&self, leased: Leased) {
+    pub(super) fn set_leases(&self, leased: PortLeases) {
         self.leased.send_replace(leased);
     }
 
@@ -68,7 +68,7 @@ impl Listener {
     }
 }
 
-async fn accept(socket: TcpListener, leased: watch::Receiver<Leased>, is_proxied: bool) {
+async fn accept(socket: TcpListener, leased: watch::Receiver<PortLeases>, is_proxied: bool) {
     let mut open: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
     loop {
         let Ok((stream, _)) = socket.accept().await else {
@@ -82,9 +82,9 @@ async fn accept(socket: TcpListener, leased: watch::Receiver<Leased>, is_proxied
     }
 }
 
-async fn serve(stream: TcpStream, leased: watch::Receiver<Leased>, is_proxied: bool) {
+async fn serve(stream: TcpStream, leased: watch::Receiver<PortLeases>, is_proxied: bool) {
     let service = service_fn(move |request| {
-        let text = answer(&request, &leased.borrow(), is_proxied);
+        let text = challenge_response(&request, &leased.borrow(), is_proxied);
         let status = if text.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
         let mut response = Response::new(text.unwrap_or_default());
         *response.status_mut() = status;
@@ -99,22 +99,27 @@ async fn serve(stream: TcpStream, leased: watch::Receiver<Leased>, is_proxied: b
     let _ = timeout(CONNECTION_TIMEOUT, connection).await;
 }
 
-fn answer(request: &Request<Incoming>, leased: &Leased, is_proxied: bool) -> Option<String> {
+fn challenge_response(
+    request: &Request<Incoming>,
+    leased: &PortLeases,
+    is_proxied: bool,
+) -> Option<String> {
     let token = request.uri().path().strip_prefix(WELL_KNOWN)?;
     if !is_token(token) || ![Method::GET, Method::HEAD].contains(request.method()) {
         return None;
     }
     let authority = Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?;
     let host = authority.host().trim_matches(['[', ']', '.']);
-    let named = leased.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same(ours, host)));
+    let named =
+        leased.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same_host(ours, host)));
     // A proxy may put its upstream into `Host`. The response is still unambiguous if all leases
     // belong to one account.
     let is_sole =
-        |one: &&Arc<Answers>| leased.iter().all(|other| other.thumbprint == one.thumbprint);
+        |one: &&Arc<LeasedHosts>| leased.iter().all(|other| other.thumbprint == one.thumbprint);
     let lease = named.or_else(|| leased.last().filter(|one| is_proxied && is_sole(one)))?;
     Some(key_authorization(token, &lease.thumbprint))
 }
 
-fn is_same(ours: &str, host: &str) -> bool {
+fn is_same_host(ours: &str, host: &str) -> bool {
     ours.eq_ignore_ascii_case(host) || host.parse::<IpAddr>().is_ok_and(|ip| ours.parse() == Ok(ip))
 }

@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leases::Leases;
-use listener::Answers;
+use listener::LeasedHosts;
 use peerage_cluster::wire::{StreamCode, StreamKind};
-use peerage_helper::Hands;
-use peerage_mesh::{AskError, Session, read_frame, write_answer};
+use peerage_helper::HelperClient;
+use peerage_mesh::{RpcError, Session, read_frame, write_response};
 use peerage_model::certs::Plugin;
-use peerage_model::certs::challenge::{Question, Reply};
+use peerage_model::certs::challenge::{ChallengeRequest, Reply};
 use peerage_node::membership::Membership;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
@@ -58,16 +58,16 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct Prover {
     membership: Arc<Membership>,
-    hands: Hands,
+    helper: HelperClient,
     leases: Arc<Leases>,
     checks: Arc<Semaphore>,
 }
 
 impl Prover {
     /// Creates a prover without leases. Leases expire only while [`serve`](Self::serve) runs.
-    pub fn new(membership: Arc<Membership>, hands: Hands) -> Self {
-        let leases = Arc::new(Leases::new(hands.clone()));
-        Self { membership, hands, leases, checks: Arc::new(Semaphore::new(CHECKS_MAX)) }
+    pub fn new(membership: Arc<Membership>, helper: HelperClient) -> Self {
+        let leases = Arc::new(Leases::new(helper.clone()));
+        Self { membership, helper, leases, checks: Arc::new(Semaphore::new(CHECKS_MAX)) }
     }
 
     /// Serves sessions of kind [`StreamKind::Challenge`] and ends expired leases, until the future
@@ -84,7 +84,7 @@ impl Prover {
                 }
             }
         };
-        tokio::join!(serving, self.leases.expire());
+        tokio::join!(serving, self.leases.run_expiry());
     }
 
     /// Begins a proof. For http-01 the members start serving now, so call this before placing the
@@ -102,8 +102,8 @@ impl Prover {
         let roster = self.membership.roster();
         let is_accepted = roster.is_current(&from) && roster.may_accept(&from);
         // A stream error means that the requester has gone away.
-        let reply = match Question::decode(&frame) {
-            Ok(question) if is_accepted => self.reply(from, question).await,
+        let reply = match ChallengeRequest::decode(&frame) {
+            Ok(request) if is_accepted => self.handle_request(from, request).await,
             Ok(_) => Reply::Refused("the node that orders is no accepted member".into()),
             Err(DecodeError::Unknown(_)) => {
                 let _ = send.reset(StreamCode::Unknown.number().into());
@@ -111,56 +111,61 @@ impl Prover {
             }
             Err(_) => return,
         };
-        let _ = timeout(FRAME_TIMEOUT, write_answer(&mut send, KIND, &reply.encode())).await;
+        let _ = timeout(FRAME_TIMEOUT, write_response(&mut send, KIND, &reply.encode())).await;
     }
 
-    async fn reply(&self, from: NodeId, question: Question) -> Reply {
-        self.act(from, question).await.unwrap_or_else(Reply::Refused).bounded()
+    async fn handle_request(&self, from: NodeId, request: ChallengeRequest) -> Reply {
+        self.execute(from, request).await.unwrap_or_else(Reply::Refused).bounded()
     }
 
-    async fn act(&self, from: NodeId, question: Question) -> Result<Reply, String> {
+    async fn execute(&self, from: NodeId, request: ChallengeRequest) -> Result<Reply, String> {
         let is_ours = |plugin: &Plugin| !plugin.is_dns() && plugin.is_for(&self.membership.me);
-        match question {
-            Question::Lease { id, plugin, hosts, thumbprint, tokens } => {
-                let plugin = self.awaited_plugin(&plugin, is_ours).await?;
+        match request {
+            ChallengeRequest::Lease { id, plugin, hosts, thumbprint, tokens } => {
+                let plugin = self.wait_for_plugin(&plugin, is_ours).await?;
                 self.leases
-                    .grant((from, id), &plugin, Answers { hosts, thumbprint }, tokens)
+                    .grant((from, id), &plugin, LeasedHosts { hosts, thumbprint }, tokens)
                     .await?;
             }
-            Question::Withdraw { plugin, tokens } => {
-                self.leases.withdraw(&self.awaited_plugin(&plugin, is_ours).await?, tokens).await;
+            ChallengeRequest::Withdraw { plugin, tokens } => {
+                self.leases.withdraw(&self.wait_for_plugin(&plugin, is_ours).await?, tokens).await;
             }
-            Question::Close(id) => self.leases.close((from, id)).await,
-            Question::Check { claim, challenges } => {
-                let plugin = self.awaited_plugin(&claim.plugin, |_| true).await?;
+            ChallengeRequest::Close(id) => self.leases.close((from, id)).await,
+            ChallengeRequest::Check { claim, challenges } => {
+                let plugin = self.wait_for_plugin(&claim.plugin, |_| true).await?;
                 if challenges.is_empty() {
                     return Ok(Reply::Seen(Vec::new()));
                 }
-                let turn = timeout(preflight::LOOK_TIMEOUT, self.checks.acquire()).await;
+                let turn = timeout(preflight::CHECK_TIMEOUT, self.checks.acquire()).await;
                 let _turn = turn.map_err(|_| "it runs too many pre-flights")?;
-                return Ok(Reply::Seen(preflight::look(&plugin, &claim, &challenges).await));
+                return Ok(Reply::Seen(preflight::check_all(&plugin, &claim, &challenges).await));
             }
         }
         Ok(Reply::Done)
     }
 
     /// Sends a request to a member, which may be this node. A timeout counts as a refusal.
-    async fn ask(&self, node: NodeId, question: &Question, patience: Duration) -> Reply {
+    async fn send_request(
+        &self,
+        node: NodeId,
+        request: &ChallengeRequest,
+        time_limit: Duration,
+    ) -> Reply {
         if node == self.membership.me {
-            return self.reply(node, question.clone()).await;
+            return self.handle_request(node, request.clone()).await;
         }
-        let question = question.encode();
+        let request = request.encode();
         let asking = async {
             loop {
-                match self.membership.mesh.dial_and_ask(node, KIND, &question).await {
-                    Err(AskError::Declined(StreamCode::Busy)) => sleep(BUSY_PAUSE).await,
+                match self.membership.mesh.dial_and_request(node, KIND, &request).await {
+                    Err(RpcError::Declined(StreamCode::Busy)) => sleep(BUSY_PAUSE).await,
                     outcome => return outcome,
                 }
             }
         };
-        let reply = match timeout(patience, asking).await {
+        let reply = match timeout(time_limit, asking).await {
             Ok(Ok(bytes)) => Reply::decode(&bytes).map_err(|_| "its reply cannot be read"),
-            Ok(Err(AskError::Declined(StreamCode::UnknownKind | StreamCode::Unknown))) => {
+            Ok(Err(RpcError::Declined(StreamCode::UnknownKind | StreamCode::Unknown))) => {
                 Err("its agent is too old: upgrade it")
             }
             Ok(Err(_)) | Err(_) => Err("it did not reply in time"),
@@ -172,7 +177,7 @@ impl Prover {
         self.membership.replica.views().borrow().certs.plugin(name).cloned()
     }
 
-    async fn awaited_plugin(
+    async fn wait_for_plugin(
         &self,
         name: &str,
         fits: impl Fn(&Plugin) -> bool,

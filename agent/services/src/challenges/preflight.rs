@@ -6,77 +6,88 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hickory_proto::rr::{Name, RData, RecordType};
-use peerage_model::certs::challenge::{Sighting, txt_value};
+use peerage_model::certs::challenge::{ChallengeObservation, txt_value};
 use peerage_model::certs::{Caa, Challenge, Plugin};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::dns::{Dns, DnsError, ancestry, challenge_name, parse_name, query, records, shown};
-use super::fetch::{ADDRESSES_MAX, Fault, fetch};
+use super::dns::{
+    ChallengeResolver, DnsError, ancestry, challenge_name, display_name, parse_name, query, records,
+};
+use super::fetch::{ADDRESSES_MAX, PreflightError, fetch};
 use super::transport::lacks_route;
 use super::{Claim, domain_of};
 
 /// Timeout for checking all challenges. The next constant is the timeout for one address.
-pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of names checked concurrently.
-const NAMES_AT_ONCE: usize = 8;
+const CONCURRENT_NAMES_MAX: usize = 8;
 
 /// A checked target and its result.
-type Checked = (String, Result<(), Fault>);
+type TargetCheck = (String, Result<(), PreflightError>);
 
 /// Checks each challenge once.
-pub(super) async fn look(
+pub(super) async fn check_all(
     plugin: &Plugin,
     claim: &Claim,
     challenges: &[Challenge],
-) -> Vec<Sighting> {
-    let look =
-        Look { plugin, claim, dns: Dns::of(plugin).await, turns: Semaphore::new(NAMES_AT_ONCE) };
-    join_all(challenges.iter().map(|challenge| look.at(challenge))).await.concat()
+) -> Vec<ChallengeObservation> {
+    let checker = PreflightChecker {
+        plugin,
+        claim,
+        dns: ChallengeResolver::of(plugin).await,
+        permits: Semaphore::new(CONCURRENT_NAMES_MAX),
+    };
+    join_all(challenges.iter().map(|challenge| checker.check_with_timeout(challenge)))
+        .await
+        .concat()
 }
 
-struct Look<'a> {
+struct PreflightChecker<'a> {
     plugin: &'a Plugin,
     claim: &'a Claim,
-    dns: Dns,
-    turns: Semaphore,
+    dns: ChallengeResolver,
+    permits: Semaphore,
 }
 
-impl Look<'_> {
-    async fn at(&self, challenge: &Challenge) -> Vec<Sighting> {
+impl PreflightChecker<'_> {
+    async fn check_with_timeout(&self, challenge: &Challenge) -> Vec<ChallengeObservation> {
         let checking = async {
-            let _turn = self.turns.acquire().await;
+            let _turn = self.permits.acquire().await;
             // The future is large, so it is only allocated once the name has a permit.
             Box::pin(self.check(challenge)).await
         };
-        let checked = timeout(LOOK_TIMEOUT, checking).await.unwrap_or_else(|_| {
-            let why = format!("the servers did not answer within {} s", LOOK_TIMEOUT.as_secs());
+        let checked = timeout(CHECK_TIMEOUT, checking).await.unwrap_or_else(|_| {
+            let why = format!("the servers did not answer within {} s", CHECK_TIMEOUT.as_secs());
             vec![(self.plugin.challenge_type().to_owned(), Err(why.into()))]
         });
-        let sighting = |(target, outcome): Checked| Sighting {
+        let sighting = |(target, outcome): TargetCheck| ChallengeObservation {
             name: challenge.name.clone(),
             target,
-            is_blind: outcome == Err(Fault::NoRoute),
+            is_blind: outcome == Err(PreflightError::NoRoute),
             fault: outcome.err().map(|fault| fault.to_string()),
         };
         checked.into_iter().map(sighting).collect()
     }
 
-    async fn check(&self, challenge: &Challenge) -> Vec<Checked> {
+    async fn check(&self, challenge: &Challenge) -> Vec<TargetCheck> {
         let (lookup, checked) = match self.plugin.is_dns() {
-            true => ("TXT", self.name_servers(challenge).await),
-            false => ("A and AAAA", self.addresses(challenge).await),
+            true => ("TXT", self.check_dns(challenge).await),
+            false => ("A and AAAA", self.check_http(challenge).await),
         };
         let mut checked = checked.unwrap_or_else(|why| vec![(lookup.to_owned(), Err(why.into()))]);
         if !self.claim.caa_identities.is_empty() && challenge.name.parse::<IpAddr>().is_err() {
-            checked.push(("CAA".to_owned(), self.caa(&challenge.name).await.map_err(Fault::Wrong)));
+            checked.push((
+                "CAA".to_owned(),
+                self.check_caa(&challenge.name).await.map_err(PreflightError::Wrong),
+            ));
         }
         checked
     }
 
-    async fn addresses(&self, challenge: &Challenge) -> Result<Vec<Checked>, String> {
+    async fn check_http(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, String> {
         let ask = |ip| async move {
             let address = SocketAddr::new(ip, self.plugin.port);
             let fetching = fetch(&self.dns, address, challenge, &self.claim.thumbprint);
@@ -90,14 +101,14 @@ impl Look<'_> {
         Ok(join_all(addresses.into_iter().take(ADDRESSES_MAX).map(ask)).await)
     }
 
-    async fn name_servers(&self, challenge: &Challenge) -> Result<Vec<Checked>, String> {
+    async fn check_dns(&self, challenge: &Challenge) -> Result<Vec<TargetCheck>, String> {
         let name = challenge_name(domain_of(&challenge.name))?;
-        let followed = self.dns.follow(&name, RecordType::CNAME).await;
+        let followed = self.dns.resolve(&name, RecordType::CNAME).await;
         let (place, _) = followed.map_err(|error| error.to_string())?;
         if let Some(alias) = &self.plugin.alias
             && challenge_name(alias)? != place
         {
-            let (name, alias) = (shown(&name), shown(&challenge_name(alias)?));
+            let (name, alias) = (display_name(&name), display_name(&challenge_name(alias)?));
             return Err(format!(
                 "{name} does not lead to the alias: add a CNAME record to {alias}"
             ));
@@ -105,45 +116,50 @@ impl Look<'_> {
         let value = txt_value(&challenge.token, &self.claim.thumbprint);
         let servers = self.dns.servers_of(&place).await;
         let mut checked =
-            join_all(servers.into_iter().map(|server| txt(server, &place, &value))).await;
+            join_all(servers.into_iter().map(|server| check_txt(server, &place, &value))).await;
         // Most name servers have both an IPv4 and an IPv6 address, and checking one of them is
         // enough.
         if checked.iter().any(|(_, outcome)| outcome.is_ok()) {
-            for (target, outcome) in checked.iter_mut().filter(|one| one.1 == Err(Fault::NoRoute)) {
-                (*target, *outcome) = (format!("{target} ({})", Fault::NoRoute), Ok(()));
+            for (target, outcome) in
+                checked.iter_mut().filter(|one| one.1 == Err(PreflightError::NoRoute))
+            {
+                (*target, *outcome) = (format!("{target} ({})", PreflightError::NoRoute), Ok(()));
             }
         }
         Ok(checked)
     }
 
     /// Evaluates the closest CAA records at or above a name (RFC 8659, section 3).
-    async fn caa(&self, name: &str) -> Result<(), String> {
+    async fn check_caa(&self, name: &str) -> Result<(), String> {
         for domain in ancestry(&parse_name(domain_of(name))?) {
-            let found: Vec<_> = match self.dns.follow(&domain, RecordType::CAA).await {
+            let found: Vec<_> = match self.dns.resolve(&domain, RecordType::CAA).await {
                 Ok((_, found)) => found.into_iter().filter_map(caa_of).collect(),
                 // The servers of a private zone do not serve its parents.
                 Err(DnsError::NotServed(_)) => break,
-                Err(error) => return Err(format!("{}: {error}", shown(&domain))),
+                Err(error) => return Err(format!("{}: {error}", display_name(&domain))),
             };
             if !found.is_empty() {
-                let verdict = Caa::judge(&found, name, self.claim, self.plugin.challenge_type());
-                return verdict.map_err(|why| format!("{}: {why}", shown(&domain)));
+                let verdict =
+                    Caa::check_records(&found, name, self.claim, self.plugin.challenge_type());
+                return verdict.map_err(|why| format!("{}: {why}", display_name(&domain)));
             }
         }
         Ok(())
     }
 }
 
-async fn txt(server: SocketAddr, place: &Name, value: &str) -> Checked {
+async fn check_txt(server: SocketAddr, place: &Name, value: &str) -> TargetCheck {
     let is_ours =
         |data: &RData| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == value.as_bytes());
     let outcome = match query(server, place, RecordType::TXT).await {
         Ok(reply) if records(&reply, place, RecordType::TXT).iter().any(is_ours) => Ok(()),
-        Ok(_) => Err(Fault::Wrong(format!(
+        Ok(_) => Err(PreflightError::Wrong(format!(
             "the value is missing at {}: raise `self-check-timeout` if this server is only late",
-            shown(place)
+            display_name(place)
         ))),
-        Err(DnsError::Silent(_, error)) if lacks_route(server, &error) => Err(Fault::NoRoute),
+        Err(DnsError::NoResponse(_, error)) if lacks_route(server, &error) => {
+            Err(PreflightError::NoRoute)
+        }
         Err(error) => Err(error.to_string().into()),
     };
     (format!("TXT at {server}"), outcome)

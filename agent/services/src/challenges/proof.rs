@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use peerage_model::certs::challenge::{Question, Reply, Sighting, findings, is_token};
+use peerage_model::certs::challenge::{
+    ChallengeObservation, ChallengeRequest, Reply, findings, is_token,
+};
 use peerage_model::certs::{Challenge, Finding, Method, Plugin};
 use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
@@ -15,8 +17,8 @@ use rand::seq::SliceRandom;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::preflight::{LOOK_TIMEOUT, look};
-use super::records::Records;
+use super::preflight::{CHECK_TIMEOUT, check_all};
+use super::records::TxtRecords;
 use super::{Claim, Prover, not_for_this_node};
 
 /// Timeout for a peer to confirm a lease. The peer continues to set it up after that.
@@ -34,7 +36,7 @@ const VANTAGE_PEERS_MAX: usize = 2;
 const CANDIDATES_MAX: usize = 4;
 
 /// Backoff between the rounds of a pre-flight check.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(4));
 
 /// Maximum number of node refusals quoted in a message.
 const REFUSALS_SHOWN_MAX: usize = 3;
@@ -50,12 +52,12 @@ pub struct Proof {
     /// For http-01: the last reply of each node that was asked for a lease.
     replies: Mutex<BTreeMap<NodeId, Reply>>,
     /// For dns-01: the TXT records.
-    records: Option<Records>,
+    records: Option<TxtRecords>,
 }
 
 impl Proof {
     pub(super) async fn open(prover: Prover, plugin: Plugin, claim: Claim) -> Result<Self, String> {
-        if !plugin.lets_order(&prover.membership.me) {
+        if !plugin.can_order(&prover.membership.me) {
             return Err(not_for_this_node(&claim.plugin));
         }
         for name in &claim.names {
@@ -70,11 +72,11 @@ impl Proof {
                 ));
             }
         }
-        let records = Records::of(&prover.membership, &prover.hands, &plugin, &claim).await?;
+        let records = TxtRecords::of(&prover.membership, &prover.helper, &plugin, &claim).await?;
         let (id, opened, replies) = (rand::random(), Instant::now(), Mutex::default());
         let proof = Self { prover, plugin, claim, id, opened, replies, records };
         if proof.records.is_none()
-            && let Err(why) = proof.lease(&[]).await
+            && let Err(why) = proof.request_leases(&[]).await
         {
             proof.close().await;
             return Err(why);
@@ -94,58 +96,60 @@ impl Proof {
         if let Some(records) = &self.records {
             return records.add(challenges).await;
         }
-        let is_same_fleet = self.replies.lock().await.keys().eq(&self.answerers());
-        if is_same_fleet && self.files(challenges).is_empty() && self.opened.elapsed() < RENEW_AFTER
+        let is_same_fleet = self.replies.lock().await.keys().eq(&self.responders());
+        if is_same_fleet
+            && self.webroot_tokens(challenges).is_empty()
+            && self.opened.elapsed() < RENEW_AFTER
         {
             return Ok(());
         }
-        self.lease(challenges).await
+        self.request_leases(challenges).await
     }
 
     /// Checks the challenges from this node and two peers, until no failure remains that waiting
     /// could fix. No round starts after the time limit; the last one may end up to 16 seconds
     /// later.
-    pub async fn check(&self, challenges: &[Challenge], patience: Duration) -> Vec<Finding> {
-        let (deadline, mut round) = (Instant::now() + patience, 0);
+    pub async fn check(&self, challenges: &[Challenge], time_limit: Duration) -> Vec<Finding> {
+        let (deadline, mut round) = (Instant::now() + time_limit, 0);
         let mut peers = self.vantage_peers().await;
         loop {
-            let seen = self.look_from(&mut peers, challenges).await;
+            let seen = self.check_round(&mut peers, challenges).await;
             let is_final = seen.iter().all(|(_, one)| one.fault.is_none() || one.is_blind);
             if is_final || Instant::now() >= deadline {
-                return self.explained(findings(&seen)).await;
+                return self.annotate_with_refusals(findings(&seen)).await;
             }
-            sleep_until(deadline.min(Instant::now() + PAUSES.wait(round))).await;
+            sleep_until(deadline.min(Instant::now() + ROUND_BACKOFF.wait(round))).await;
             round += 1;
             // A node may have restarted or acquired its port in the meantime. The next round shows
             // the outcome.
             if self.records.is_none() && round.is_power_of_two() && Instant::now() < deadline {
-                let _ = self.lease(challenges).await;
+                let _ = self.request_leases(challenges).await;
             }
         }
     }
 
     /// Removes the records or files of the challenges, whichever node published them. A failure is logged.
     pub async fn withdraw(&self, challenges: &[Challenge]) {
-        let tokens = self.files(challenges);
+        let tokens = self.webroot_tokens(challenges);
         if let Some(records) = &self.records {
             records.remove(challenges).await;
         } else if !tokens.is_empty() {
-            let question = Question::Withdraw { plugin: self.claim.plugin.clone(), tokens };
-            self.ask_all(&self.answerers(), &question, SHORT_TIMEOUT).await;
+            let request = ChallengeRequest::Withdraw { plugin: self.claim.plugin.clone(), tokens };
+            self.request_all(&self.responders(), &request, SHORT_TIMEOUT).await;
         }
     }
 
     /// Ends the leases. DNS records remain unless they were withdrawn.
     pub async fn close(self) {
         let asked: Vec<_> = self.replies.lock().await.keys().copied().collect();
-        self.ask_all(&asked, &Question::Close(self.id), SHORT_TIMEOUT).await;
+        self.request_all(&asked, &ChallengeRequest::Close(self.id), SHORT_TIMEOUT).await;
     }
 
-    async fn lease(&self, challenges: &[Challenge]) -> Result<(), String> {
+    async fn request_leases(&self, challenges: &[Challenge]) -> Result<(), String> {
         let Claim { plugin, names: hosts, thumbprint, .. } = self.claim.clone();
-        let tokens = self.files(challenges);
-        let question = Question::Lease { id: self.id, plugin, hosts, thumbprint, tokens };
-        let replies = self.ask_all(&self.answerers(), &question, LEASE_TIMEOUT).await;
+        let tokens = self.webroot_tokens(challenges);
+        let request = ChallengeRequest::Lease { id: self.id, plugin, hosts, thumbprint, tokens };
+        let replies = self.request_all(&self.responders(), &request, LEASE_TIMEOUT).await;
         let is_granted = replies.iter().any(|(_, reply)| *reply == Reply::Done);
         self.replies.lock().await.extend(replies);
         if is_granted {
@@ -156,14 +160,14 @@ impl Proof {
     }
 
     /// Returns the nodes that should serve http-01, sorted by id.
-    fn answerers(&self) -> Vec<NodeId> {
+    fn responders(&self) -> Vec<NodeId> {
         let mut nodes = self.prover.membership.members.alive();
         nodes.insert(self.prover.membership.me);
         nodes.into_iter().filter(|node| self.plugin.is_for(node)).collect()
     }
 
     /// Returns the tokens that need a webroot file. A listener does not need to know them.
-    fn files(&self, challenges: &[Challenge]) -> Vec<String> {
+    fn webroot_tokens(&self, challenges: &[Challenge]) -> Vec<String> {
         let is_webroot = matches!(self.plugin.method, Method::Webroot { .. });
         let filed = challenges.iter().filter(|one| is_webroot && is_token(&one.token));
         filed.map(|one| one.token.clone()).collect()
@@ -176,8 +180,8 @@ impl Proof {
         let mut candidates = Vec::from_iter(membership.members.alive());
         candidates.shuffle(&mut rand::rng());
         candidates.sort_by_cached_key(|node| !membership.mesh.is_connected(*node));
-        let question = self.check_of(&[]);
-        let ask = |node| self.ask(node, &question, SHORT_TIMEOUT);
+        let request = self.check_request(&[]);
+        let ask = |node| self.request(node, &request, SHORT_TIMEOUT);
         let mut replies: FuturesUnordered<_> =
             candidates.into_iter().take(CANDIDATES_MAX).map(ask).collect();
         let mut peers = Vec::new();
@@ -190,15 +194,15 @@ impl Proof {
     }
 
     /// Runs one round of the pre-flight check. A peer that reports nothing is removed from `peers`.
-    async fn look_from(
+    async fn check_round(
         &self,
         peers: &mut Vec<NodeId>,
         challenges: &[Challenge],
-    ) -> Vec<(String, Sighting)> {
-        let (membership, question) = (&self.prover.membership, self.check_of(challenges));
+    ) -> Vec<(String, ChallengeObservation)> {
+        let (membership, request) = (&self.prover.membership, self.check_request(challenges));
         let (own, replies) = tokio::join!(
-            look(&self.plugin, &self.claim, challenges),
-            self.ask_all(peers, &question, LOOK_TIMEOUT + SHORT_TIMEOUT),
+            check_all(&self.plugin, &self.claim, challenges),
+            self.request_all(peers, &request, CHECK_TIMEOUT + SHORT_TIMEOUT),
         );
         let (roster, mut seen) = (membership.roster(), Vec::new());
         for (node, reply) in
@@ -214,14 +218,14 @@ impl Proof {
         seen
     }
 
-    fn check_of(&self, challenges: &[Challenge]) -> Question {
+    fn check_request(&self, challenges: &[Challenge]) -> ChallengeRequest {
         // The challenges carry the names.
         let claim = Claim { names: Vec::new(), ..self.claim.clone() };
-        Question::Check { claim, challenges: challenges.to_vec() }
+        ChallengeRequest::Check { claim, challenges: challenges.to_vec() }
     }
 
     /// Appends the nodes' lease refusals to HTTP failures, which they may have caused.
-    async fn explained(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
+    async fn annotate_with_refusals(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
         if let Some(refusals) = self.refusals().await {
             let of_http = findings.iter_mut().filter(|one| one.target.starts_with("http"));
             for fault in of_http.filter_map(|one| one.fault.as_mut()) {
@@ -245,16 +249,21 @@ impl Proof {
         (!refusals.is_empty()).then(|| refusals.join("; "))
     }
 
-    async fn ask_all(
+    async fn request_all(
         &self,
         nodes: &[NodeId],
-        question: &Question,
-        patience: Duration,
+        request: &ChallengeRequest,
+        time_limit: Duration,
     ) -> Vec<(NodeId, Reply)> {
-        join_all(nodes.iter().map(|node| self.ask(*node, question, patience))).await
+        join_all(nodes.iter().map(|node| self.request(*node, request, time_limit))).await
     }
 
-    async fn ask(&self, node: NodeId, question: &Question, patience: Duration) -> (NodeId, Reply) {
-        (node, self.prover.ask(node, question, patience).await)
+    async fn request(
+        &self,
+        node: NodeId,
+        request: &ChallengeRequest,
+        time_limit: Duration,
+    ) -> (NodeId, Reply) {
+        (node, self.prover.send_request(node, request, time_limit).await)
     }
 }

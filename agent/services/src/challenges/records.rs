@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use hickory_proto::rr::{Name, RecordType};
 use peerage_crdt::{Field, Path};
-use peerage_helper::Hands;
+use peerage_helper::HelperClient;
 use peerage_model::certs::challenge::txt_value;
 use peerage_model::certs::{Catalog, Challenge, Method, PLUGINS, Plugin};
-use peerage_model::hands::{DnsChange, Request};
+use peerage_model::helper::{DnsChange, Request};
 use peerage_node::membership::Membership;
 use peerage_types::address::HostName;
 use peerage_types::sealing::is_sealed;
@@ -16,15 +16,15 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use super::dns::{Dns, DnsError, challenge_name, shown};
+use super::dns::{ChallengeResolver, DnsError, challenge_name, display_name};
 use super::update::Primary;
 use super::{Claim, domain_of};
 use crate::approval;
 
 /// The TXT records of one proof.
-pub(super) struct Records {
-    writer: Writer,
-    dns: Dns,
+pub(super) struct TxtRecords {
+    writer: TxtWriter,
+    dns: ChallengeResolver,
     alias: Option<String>,
     thumbprint: String,
     /// The name at which the record for each domain and token was written. Tracked because a hook
@@ -32,16 +32,16 @@ pub(super) struct Records {
     written: Mutex<BTreeMap<(String, String), Name>>,
 }
 
-enum Writer {
+enum TxtWriter {
     Update(Primary),
-    Hook { hands: Hands, hook: String, environment: BTreeMap<String, String> },
+    Hook { helper: HelperClient, hook: String, environment: BTreeMap<String, String> },
 }
 
-impl Records {
+impl TxtRecords {
     /// Creates the record writer for a plugin. Returns `None` for an http-01 plugin.
     pub(super) async fn of(
         membership: &Membership,
-        hands: &Hands,
+        helper: &HelperClient,
         plugin: &Plugin,
         claim: &Claim,
     ) -> Result<Option<Self>, String> {
@@ -54,21 +54,23 @@ impl Records {
         }
         let (writer, dns) = match &plugin.method {
             Method::Rfc2136 { server, server_port, key_name, key_algorithm, key } => {
-                let key: String = secret(membership, &claim.plugin, "key", key).await?;
-                let addresses = addresses(membership, server, *server_port).await?;
+                let key: String = decrypt_field(membership, &claim.plugin, "key", key).await?;
+                let addresses = resolve_server(membership, server, *server_port).await?;
                 let primary = Primary::new(addresses, key_name, key_algorithm, &key)?;
                 // Query the primary directly: a resolver asked before the record exists would cache
                 // its absence.
-                let dns = Dns::of(plugin).await.with_nameservers(primary.addresses.clone());
-                (Writer::Update(primary), dns)
+                let dns =
+                    ChallengeResolver::of(plugin).await.with_nameservers(primary.addresses.clone());
+                (TxtWriter::Update(primary), dns)
             }
             Method::Exec { run, data } => {
                 let environment = match data {
-                    Some(data) => secret(membership, &claim.plugin, "data", data).await?,
+                    Some(data) => decrypt_field(membership, &claim.plugin, "data", data).await?,
                     None => BTreeMap::new(),
                 };
-                let writer = Writer::Hook { hands: hands.clone(), hook: run.clone(), environment };
-                (writer, Dns::of(plugin).await)
+                let writer =
+                    TxtWriter::Hook { helper: helper.clone(), hook: run.clone(), environment };
+                (writer, ChallengeResolver::of(plugin).await)
             }
             Method::Standalone | Method::Webroot { .. } | Method::Proxy { .. } => return Ok(None),
         };
@@ -81,7 +83,7 @@ impl Records {
         let mut written = self.written.lock().await;
         for challenge in challenges {
             if let Entry::Vacant(entry) = written.entry(key_of(challenge)) {
-                let place = self.place(challenge).await?;
+                let place = self.record_name(challenge).await?;
                 self.write(challenge, &place, true).await?;
                 entry.insert(place);
             }
@@ -94,7 +96,7 @@ impl Records {
         for challenge in challenges {
             let place = match written.remove(&key_of(challenge)) {
                 Some(place) => Ok(place),
-                None => self.place(challenge).await,
+                None => self.record_name(challenge).await,
             };
             if let Err(why) = async { self.write(challenge, &place?, false).await }.await {
                 tracing::warn!("a TXT record for {} may be left in DNS: {why}", challenge.name);
@@ -102,14 +104,14 @@ impl Records {
         }
     }
 
-    async fn place(&self, challenge: &Challenge) -> Result<Name, String> {
+    async fn record_name(&self, challenge: &Challenge) -> Result<Name, String> {
         if let Some(alias) = &self.alias {
             return challenge_name(alias);
         }
         let name = challenge_name(domain_of(&challenge.name))?;
-        match self.dns.follow(&name, RecordType::CNAME).await {
+        match self.dns.resolve(&name, RecordType::CNAME).await {
             Ok((target, _)) => Ok(target),
-            Err(error @ DnsError::Loop) => Err(format!("{}: {error}", shown(&name))),
+            Err(error @ DnsError::Loop) => Err(format!("{}: {error}", display_name(&name))),
             // Most names have no CNAME, and a node that cannot query DNS may still be able to
             // update it.
             Err(_) => Ok(name),
@@ -124,12 +126,12 @@ impl Records {
     ) -> Result<(), String> {
         let value = txt_value(&challenge.token, &self.thumbprint);
         match &self.writer {
-            Writer::Update(primary) => primary.update(place, value, is_added).await,
-            Writer::Hook { hands, hook, environment } => {
+            TxtWriter::Update(primary) => primary.update(place, value, is_added).await,
+            TxtWriter::Hook { helper, hook, environment } => {
                 let (hook, environment) = (hook.clone(), environment.clone());
-                let ((domain, token), fqdn) = (key_of(challenge), shown(place));
+                let ((domain, token), fqdn) = (key_of(challenge), display_name(place));
                 let change = DnsChange { hook, is_added, domain, fqdn, token, value, environment };
-                hands.ask(&Request::Dns(change)).await.map(drop)
+                helper.request(&Request::Dns(change)).await.map(drop)
             }
         }
     }
@@ -139,7 +141,7 @@ fn key_of(challenge: &Challenge) -> (String, String) {
     (domain_of(&challenge.name).to_owned(), challenge.token.clone())
 }
 
-async fn addresses(
+async fn resolve_server(
     membership: &Membership,
     host: &str,
     port: u16,
@@ -153,7 +155,7 @@ async fn addresses(
 }
 
 /// Decrypts a sealed field of a plugin.
-async fn secret<T: DeserializeOwned>(
+async fn decrypt_field<T: DeserializeOwned>(
     membership: &Membership,
     plugin: &str,
     name: &str,

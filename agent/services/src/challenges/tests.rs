@@ -1,7 +1,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use peerage_helper::Hands;
+use peerage_helper::HelperClient;
 use peerage_model::certs::Plugin;
 use peerage_model::certs::challenge::WELL_KNOWN;
 use peerage_types::id::NodeId;
@@ -11,16 +11,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::dns::resolvers_in;
-use super::fetch::redirected;
+use super::dns::parse_resolv_conf;
+use super::fetch::resolve_redirect;
 use super::leases::{LEASES_EACH_MAX, Leases, VALIDATION_MAX};
-use super::listener::{Answers, CONNECTIONS_MAX, Listener};
+use super::listener::{CONNECTIONS_MAX, Http01Listener, LeasedHosts};
 
 #[tokio::test]
-async fn the_port_answers_any_token_of_a_leased_host_and_nothing_else() {
+async fn listener_serves_any_token_only_for_leased_hosts() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, listener) = (socket.local_addr().unwrap(), Listener::start(socket, false));
-    listener.answer(vec![answers("a.test", "one").into(), answers("::1", "one").into()]);
+    let (address, listener) = (socket.local_addr().unwrap(), Http01Listener::start(socket, false));
+    listener
+        .set_leases(vec![leased_hosts("a.test", "one").into(), leased_hosts("::1", "one").into()]);
     for host in ["a.test", "A.test.:80", "[0::1]:80"] {
         assert_eq!(get(address, host, "x-_9").await, "x-_9.one");
     }
@@ -30,8 +31,8 @@ async fn the_port_answers_any_token_of_a_leased_host_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn the_newest_lease_wins_and_a_rewritten_host_needs_a_sole_account() {
-    let proxy = Proxy::new();
+async fn newest_lease_wins_and_rewritten_host_needs_one_account() {
+    let proxy = ProxyFixture::new();
     proxy.grant(1, 1, "old").await.unwrap();
     proxy.grant(2, 1, "new").await.unwrap();
     assert_eq!(get(proxy.address, "a.test", "x").await, "x.new");
@@ -41,8 +42,8 @@ async fn the_newest_lease_wins_and_a_rewritten_host_needs_a_sole_account() {
 }
 
 #[tokio::test]
-async fn leases_back_to_back_always_get_the_port() {
-    let proxy = Proxy::new();
+async fn back_to_back_leases_always_get_the_port() {
+    let proxy = ProxyFixture::new();
     for id in 1..20 {
         let ((), granted) =
             tokio::join!(proxy.leases.close((node(1), id - 1)), proxy.grant(1, id, "one"));
@@ -52,25 +53,25 @@ async fn leases_back_to_back_always_get_the_port() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_nobody_closes_frees_the_port_at_its_time() {
-    let proxy = Proxy::new();
+async fn unclosed_lease_frees_the_port_on_expiry() {
+    let proxy = ProxyFixture::new();
     proxy.grant(1, 1, "one").await.unwrap();
-    let _ = timeout(VALIDATION_MAX, proxy.leases.expire()).await;
+    let _ = timeout(VALIDATION_MAX, proxy.leases.run_expiry()).await;
     assert!(std::net::TcpStream::connect(proxy.address).is_ok());
-    let _ = timeout(Duration::from_secs(61), proxy.leases.expire()).await;
+    let _ = timeout(Duration::from_secs(61), proxy.leases.run_expiry()).await;
     assert!(std::net::TcpStream::connect(proxy.address).is_err());
 }
 
 #[tokio::test]
-async fn a_lease_that_its_close_overtook_is_refused() {
-    let proxy = Proxy::new();
+async fn lease_overtaken_by_its_close_is_refused() {
+    let proxy = ProxyFixture::new();
     proxy.leases.close((node(1), 1)).await;
     assert!(proxy.grant(1, 1, "one").await.is_err());
 }
 
 #[tokio::test]
-async fn neither_one_member_nor_idle_strangers_keep_the_others_out() {
-    let (proxy, mut idle) = (Proxy::new(), Vec::new());
+async fn one_member_or_idle_clients_cannot_lock_others_out() {
+    let (proxy, mut idle) = (ProxyFixture::new(), Vec::new());
     for id in 0..=LEASES_EACH_MAX {
         assert_eq!(proxy.grant(1, id as u64, "one").await.is_ok(), id < LEASES_EACH_MAX);
     }
@@ -82,9 +83,10 @@ async fn neither_one_member_nor_idle_strangers_keep_the_others_out() {
 }
 
 #[test]
-fn a_redirect_leads_to_http_or_https_only() {
+fn redirect_resolves_only_to_http_or_https() {
     let from = "http://a.test/b/c".parse().unwrap();
-    let to = |location| redirected(&from, location).map(|url| url.to_string()).unwrap_or_default();
+    let to =
+        |location| resolve_redirect(&from, location).map(|url| url.to_string()).unwrap_or_default();
     assert_eq!(to("https://b.test/c"), "https://b.test/c");
     assert_eq!(to("//b.test/c"), "http://b.test/c");
     assert_eq!(to("/d"), "http://a.test/d");
@@ -93,20 +95,20 @@ fn a_redirect_leads_to_http_or_https_only() {
 }
 
 #[test]
-fn a_host_always_has_a_resolver() {
+fn resolv_conf_defaults_to_localhost() {
     let file = "# nameserver 10.0.0.1\nsearch lan\nnameserver\t::1 # ours\n";
-    assert_eq!(resolvers_in(file), ["[::1]:53".parse().unwrap()]);
-    assert_eq!(resolvers_in(""), ["127.0.0.1:53".parse().unwrap()]);
+    assert_eq!(parse_resolv_conf(file), ["[::1]:53".parse().unwrap()]);
+    assert_eq!(parse_resolv_conf(""), ["127.0.0.1:53".parse().unwrap()]);
 }
 
 /// A node's leases, with a plugin of type `proxy`.
-struct Proxy {
+struct ProxyFixture {
     leases: Leases,
     plugin: Plugin,
     address: SocketAddr,
 }
 
-impl Proxy {
+impl ProxyFixture {
     fn new() -> Self {
         // Use a random loopback address, so that no other test takes the port between two leases.
         let ip = Ipv4Addr::new(127, rand::random(), rand::random(), 2);
@@ -115,11 +117,15 @@ impl Proxy {
             "type": "proxy", "listen": address, "self-check": "warn", "self-check-timeout": 60,
             "disable": false,
         }));
-        Self { leases: Leases::new(Hands::at("none".into())), plugin: plugin.unwrap(), address }
+        Self {
+            leases: Leases::new(HelperClient::at("none".into())),
+            plugin: plugin.unwrap(),
+            address,
+        }
     }
 
     async fn grant(&self, asker: u8, id: u64, thumbprint: &str) -> Result<(), String> {
-        let answers = answers("a.test", thumbprint);
+        let answers = leased_hosts("a.test", thumbprint);
         self.leases.grant((node(asker), id), &self.plugin, answers, Vec::new()).await
     }
 }
@@ -128,8 +134,8 @@ fn node(n: u8) -> NodeId {
     Keypair::from_seed([n; 32]).node_id()
 }
 
-fn answers(host: &str, thumbprint: &str) -> Answers {
-    Answers { hosts: vec![host.into()], thumbprint: thumbprint.into() }
+fn leased_hosts(host: &str, thumbprint: &str) -> LeasedHosts {
+    LeasedHosts { hosts: vec![host.into()], thumbprint: thumbprint.into() }
 }
 
 /// Returns the body that the listener serves for a token.

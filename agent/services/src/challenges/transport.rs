@@ -10,7 +10,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 /// Time without a UDP reply after which the message is also sent over TCP.
-const TCP_AFTER: Duration = Duration::from_secs(1);
+const TCP_FALLBACK_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum size of a UDP reply, in bytes.
 const DATAGRAM_BYTES_MAX: usize = 4096;
@@ -23,22 +23,22 @@ const IS_TRUNCATED: u8 = 0x02;
 pub(super) async fn exchange(
     server: SocketAddr,
     message: &[u8],
-    patience: Duration,
+    time_limit: Duration,
 ) -> io::Result<Vec<u8>> {
     let late = async {
-        sleep(TCP_AFTER).await;
-        by_tcp(server, message).await
+        sleep(TCP_FALLBACK_DELAY).await;
+        exchange_tcp(server, message).await
     };
     let exchanging = async {
         tokio::select! {
-            reply = by_udp(server, message) => match reply {
+            reply = exchange_udp(server, message) => match reply {
                 Ok(reply) if reply[2] & IS_TRUNCATED == 0 => Ok(reply),
-                _ => by_tcp(server, message).await,
+                _ => exchange_tcp(server, message).await,
             },
             Ok(reply) = late => Ok(reply),
         }
     };
-    timeout(patience, exchanging).await?
+    timeout(time_limit, exchanging).await?
 }
 
 /// Returns whether the error means that this host has no IPv6 route to the address.
@@ -49,7 +49,7 @@ pub(super) fn lacks_route(to: SocketAddr, error: &io::Error) -> bool {
         && matches!(errno, Some(Errno::NETUNREACH | Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT))
 }
 
-async fn by_udp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
+async fn exchange_udp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     let socket = match server {
         SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
         SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
@@ -65,7 +65,7 @@ async fn by_udp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     Ok(reply)
 }
 
-async fn by_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
+async fn exchange_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     let mut stream = TcpStream::connect(server).await?;
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await?;

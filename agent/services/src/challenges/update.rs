@@ -10,7 +10,7 @@ use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::{TsigAlgorithm, TsigError};
 use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 
-use super::dns::{DnsError, ancestry, mnemonic, parse_name, query, shown};
+use super::dns::{DnsError, ancestry, display_name, mnemonic, parse_name, query};
 use super::transport::exchange;
 
 const TTL_SECONDS: u32 = 60;
@@ -55,7 +55,7 @@ impl Primary {
         value: String,
         is_added: bool,
     ) -> Result<(), String> {
-        let (server, zone) = self.zone_of(name).await?;
+        let (server, zone) = self.find_zone(name).await?;
         let value = TXT::try_from(value).map_err(|error| error.to_string())?;
         let record = Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(value));
         let mut message = match is_added {
@@ -66,11 +66,12 @@ impl Primary {
         let verifier = message.finalize(&self.signer, now).map_err(|error| error.to_string())?;
         let message = message.to_vec().map_err(|error| error.to_string())?;
 
-        let failed = |why: &str| format!("the update of {} at {server} failed: {why}", shown(name));
+        let failed =
+            |why: &str| format!("the update of {} at {server} failed: {why}", display_name(name));
         let bytes = exchange(server, &message, UPDATE_TIMEOUT).await;
         let bytes = bytes.map_err(|error| failed(&error.to_string()))?;
         let reply = Message::from_vec(&bytes).map_err(|_| failed("the reply is malformed"))?;
-        if let Some(why) = refusal(&reply) {
+        if let Some(why) = refusal_message(&reply) {
             return Err(failed(&why));
         }
         let is_signed = reply.signature.is_some()
@@ -79,13 +80,13 @@ impl Primary {
     }
 
     /// Returns the first address that responds, and the zone that contains the name on that server.
-    async fn zone_of(&self, name: &Name) -> Result<(SocketAddr, Name), String> {
+    async fn find_zone(&self, name: &Name) -> Result<(SocketAddr, Name), String> {
         let mut why = "the server has no SOA record for it".to_owned();
         for server in &self.addresses {
             match zone_at(*server, name).await {
                 Ok(Some(zone)) => return Ok((*server, zone)),
                 Ok(None) => {}
-                Err(DnsError::Silent(_, error)) => {
+                Err(DnsError::NoResponse(_, error)) => {
                     why = format!("{server} does not answer ({error})")
                 }
                 Err(error) => why = error.to_string(),
@@ -93,7 +94,7 @@ impl Primary {
         }
         Err(format!(
             "the zone of {} is not found: {why}; check `server` of the plugin",
-            shown(name)
+            display_name(name)
         ))
     }
 }
@@ -110,7 +111,7 @@ async fn zone_at(server: SocketAddr, name: &Name) -> Result<Option<Name>, DnsErr
     Ok(None)
 }
 
-fn refusal(reply: &Message) -> Option<String> {
+fn refusal_message(reply: &Message) -> Option<String> {
     let error = reply.signature().and_then(|signature| signature.data.error);
     let advice = match (error, reply.response_code) {
         (None, ResponseCode::NoError) => return None,

@@ -12,16 +12,16 @@ use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Actor, Edit, Path};
 use peerage_model::guests::{
-    Action, Guest, GuestKey, Health, Maintenance, Phase, Source, Stopped, plan,
+    Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source, plan,
 };
-use peerage_node::feed::Happening;
+use peerage_node::feed::FeedEvent;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_node::replica::Untransacted;
+use peerage_node::replica::TransactionError;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
-use super::own::{Own, Stage};
-use super::power::{Power, Wish};
+use super::local::{InventoryStage, LocalGuests};
+use super::power::{Power, PowerRequest};
 
 /// A request to drain or resume.
 #[derive(Clone)]
@@ -41,24 +41,28 @@ pub struct Drain {
 /// Runs this node's drains and resumes, one at a time.
 pub struct Drains {
     node: Arc<Node>,
-    own: watch::Receiver<Own>,
+    own: watch::Receiver<LocalGuests>,
     power: Arc<Power>,
-    turn: Arc<Mutex<()>>,
+    lock: Arc<Mutex<()>>,
     /// Number of resumes waiting for the lock. A running drain aborts for them.
     waiting: AtomicU32,
 }
 
 impl Drains {
-    pub(super) fn new(node: Arc<Node>, own: watch::Receiver<Own>, power: Arc<Power>) -> Self {
-        Self { node, own, power, turn: Arc::default(), waiting: AtomicU32::new(0) }
+    pub(super) fn new(
+        node: Arc<Node>,
+        own: watch::Receiver<LocalGuests>,
+        power: Arc<Power>,
+    ) -> Self {
+        Self { node, own, power, lock: Arc::default(), waiting: AtomicU32::new(0) }
     }
 
     /// Returns what a drain would do now.
     pub async fn plan_drain(&self, membership: &Membership) -> DrainReport {
-        let Own { inventory, stage, .. } = Own::whole(&self.own).await;
+        let LocalGuests { inventory, stage, .. } = LocalGuests::wait_complete(&self.own).await;
         let mut plan = plan(&inventory);
         plan.unseen.extend(
-            (stage != Stage::Whole)
+            (stage != InventoryStage::Complete)
                 .then(|| "an engine has not answered since the agent started".to_owned()),
         );
         let of = |guest: &Guest, outcome, message| {
@@ -87,14 +91,14 @@ impl Drains {
     /// # Errors
     /// If a drain or resume is in progress, or the maintenance state cannot be written.
     pub async fn begin(&self, drain: &Drain) -> Result<OwnedMutexGuard<()>, ApiError> {
-        let turn = self.turn.clone().try_lock_owned().map_err(|_| {
+        let turn = self.lock.clone().try_lock_owned().map_err(|_| {
             ApiError::new(
                 ErrorCode::Refused,
                 format!("{} is being drained or resumed", self.node.name()),
             )
             .hint("wait for the end, or interrupt a drain with `peerage node resume`")
         })?;
-        self.enter(drain, Phase::Draining).await?;
+        self.enter_phase(drain, Phase::Draining).await?;
         Ok(turn)
     }
 
@@ -125,14 +129,14 @@ impl Drains {
                     .stopped(&membership.me)
                     .last()
                     .map_or(0, |last| last.turn.saturating_add(1));
-                let stopped = Stopped {
+                let stopped = DrainedGuest {
                     turn,
                     guest: guest.clone(),
                     name: step.name.clone(),
                     user: now.and_then(|now| now.user),
                 };
                 write(drain, stopped.edit(&membership.me)).await?;
-                outcome(self.act(drain, guest, Action::Stop).await)
+                step_outcome(self.power_action(drain, guest, Action::Stop).await)
             };
         }
         let DrainReport { steps: left, mut unseen, .. } = self.plan_drain(membership).await;
@@ -146,7 +150,7 @@ impl Drains {
         );
         let report = self.report(membership, steps, unseen);
         if report.maintenance.is_some() {
-            self.enter(
+            self.enter_phase(
                 drain,
                 if report.is_complete() { Phase::Drained } else { Phase::Incomplete },
             )
@@ -161,15 +165,15 @@ impl Drains {
     /// If the replica cannot be written.
     pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _turn = self.turn.lock().await;
+        let _turn = self.lock.lock().await;
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         let (membership, mut steps) = (&drain.membership, Vec::new());
         if membership.marks().maintenance(&membership.me).is_none() {
             return Ok(self.report(membership, steps, Vec::new()));
         }
-        self.enter(drain, Phase::Resuming).await?;
+        self.enter_phase(drain, Phase::Resuming).await?;
         for stopped in membership.marks().stopped(&membership.me).iter().rev() {
-            let started = self.act(drain, stopped.guest.clone(), Action::Start).await;
+            let started = self.power_action(drain, stopped.guest.clone(), Action::Start).await;
             let inventory = self.own.borrow().inventory.clone();
             let is_listed = inventory
                 .status(Source { engine: stopped.guest.engine, user: stopped.user })
@@ -178,7 +182,7 @@ impl Drains {
                 Err(error) if error.code == ErrorCode::NotFound && is_listed => {
                     (StepOutcome::Left, "it does not exist any more".to_owned())
                 }
-                started => outcome(started),
+                started => step_outcome(started),
             };
             if outcome != StepOutcome::Failed {
                 write(drain, stopped.end(&membership.me)).await?;
@@ -186,18 +190,18 @@ impl Drains {
             steps.push(step(&stopped.guest, &stopped.name, outcome, message));
         }
         if steps.iter().any(|step| step.outcome == StepOutcome::Failed) {
-            self.enter(drain, Phase::Incomplete).await?;
+            self.enter_phase(drain, Phase::Incomplete).await?;
         } else {
             write(drain, Maintenance::end(&membership.me)).await?;
-            self.tell(format!("is out of maintenance, by {}", drain.by));
+            self.emit_event(format!("is out of maintenance, by {}", drain.by));
         }
         Ok(self.report(membership, steps, Vec::new()))
     }
 
     /// Marks the maintenance as incomplete if the agent stopped during a drain or resume. Only an
     /// operator can decide whether to continue.
-    pub(super) async fn note_interruption(&self, membership: &Arc<Membership>) {
-        let Ok(_turn) = self.turn.try_lock() else { return };
+    pub(super) async fn mark_if_interrupted(&self, membership: &Arc<Membership>) {
+        let Ok(_turn) = self.lock.try_lock() else { return };
         let phase =
             membership.marks().maintenance(&membership.me).map(|maintenance| maintenance.phase);
         if matches!(phase, Some(Phase::Draining | Phase::Resuming)) {
@@ -209,21 +213,21 @@ impl Drains {
                 reason: String::new(),
                 timeout: None,
             };
-            let _ = self.enter(&drain, Phase::Incomplete).await;
+            let _ = self.enter_phase(&drain, Phase::Incomplete).await;
         }
     }
 
-    async fn enter(&self, drain: &Drain, phase: Phase) -> Result<(), ApiError> {
+    async fn enter_phase(&self, drain: &Drain, phase: Phase) -> Result<(), ApiError> {
         let Drain { membership, by, reason, .. } = drain;
         let before = membership.marks().maintenance(&membership.me).cloned();
         let maintenance =
             Maintenance::in_phase(before, phase, (by, reason), self.node.now().wall_ms);
         write(drain, maintenance.edit(&membership.me)).await?;
-        self.tell(format!("is in maintenance ({}), by {}", phase.word(), maintenance.by));
+        self.emit_event(format!("is in maintenance ({}), by {}", phase.as_str(), maintenance.by));
         Ok(())
     }
 
-    async fn act(
+    async fn power_action(
         &self,
         drain: &Drain,
         guest: GuestKey,
@@ -231,14 +235,20 @@ impl Drains {
     ) -> Result<Powered, ApiError> {
         let by = format!("{}, for the maintenance,", drain.by);
         self.power
-            .act(Wish { guest, action, timeout: drain.timeout, operation: Wish::new_id(), by })
+            .perform(PowerRequest {
+                guest,
+                action,
+                timeout: drain.timeout,
+                operation: PowerRequest::new_id(),
+                by,
+            })
             .await
     }
 
-    fn tell(&self, words: String) {
+    fn emit_event(&self, message: String) {
         let name = self.node.name();
-        self.node.happenings().tell(
-            Happening::here("maintenance", &name, format!("{name} {words}")),
+        self.node.events().publish(
+            FeedEvent::local("maintenance", &name, format!("{name} {message}")),
             self.node.now().wall_ms,
         );
     }
@@ -259,7 +269,7 @@ async fn write(drain: &Drain, edit: (Path, Edit)) -> Result<(), ApiError> {
         .membership
         .replica
         .transact(drain.actor.clone(), false, |_, _| Ok::<_, Infallible>(((), vec![edit])));
-    written.await.map(drop).map_err(|Untransacted::Failed(why)| {
+    written.await.map(drop).map_err(|TransactionError::Failed(why)| {
         ApiError::new(ErrorCode::Failed, format!("the maintenance state cannot be recorded: {why}"))
             .hint("`peerage status` shows what is wrong with this node")
     })
@@ -275,7 +285,7 @@ fn step(guest: &GuestKey, name: &str, outcome: StepOutcome, message: String) -> 
     }
 }
 
-fn outcome(done: Result<Powered, ApiError>) -> (StepOutcome, String) {
+fn step_outcome(done: Result<Powered, ApiError>) -> (StepOutcome, String) {
     match done {
         Ok(powered) => (StepOutcome::Done, powered.message),
         Err(ApiError { message, hint: Some(hint), .. }) => {

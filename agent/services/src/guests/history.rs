@@ -6,41 +6,41 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use peerage_model::guests::{
     Detail, Guest, GuestKey, HISTORY_MAX, Health, Inventory, Load, Moment, SAMPLES_MAX,
 };
-use peerage_node::feed::Happening;
+use peerage_node::feed::FeedEvent;
 use peerage_node::node::Node;
-use peerage_types::allowance::{Allowance, Bucket};
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use serde_json::json;
 
 /// Maximum number of history entries, across all guests.
-const MOMENTS_MAX: usize = 1000;
+const ENTRIES_MAX: usize = 1000;
 
 /// Rate limit for state changes that become node events. A crash-looping container must not
 /// displace all other events.
-const EVENTS: Allowance = Allowance { per_second: 0.1, burst: 100.0 };
+const EVENT_RATE_LIMIT: RateLimit = RateLimit { per_second: 0.1, burst: 100.0 };
 
 /// The history of the guests. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct History {
+pub(super) struct GuestHistory {
     pub(super) node: Arc<Node>,
-    past: Arc<Mutex<Past>>,
+    state: Arc<Mutex<GuestHistoryState>>,
 }
 
-struct Past {
-    moments: VecDeque<(GuestKey, Moment)>,
+struct GuestHistoryState {
+    entries: VecDeque<(GuestKey, Moment)>,
     samples: BTreeMap<GuestKey, VecDeque<Load>>,
-    events: Bucket,
+    events: TokenBucket,
 }
 
-impl History {
+impl GuestHistory {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        let events = Bucket::full(EVENTS, node.now().mono);
-        let past = Past { moments: VecDeque::new(), samples: BTreeMap::new(), events };
-        Self { node, past: Arc::new(Mutex::new(past)) }
+        let events = TokenBucket::full(EVENT_RATE_LIMIT, node.now().mono);
+        let past = GuestHistoryState { entries: VecDeque::new(), samples: BTreeMap::new(), events };
+        Self { node, state: Arc::new(Mutex::new(past)) }
     }
 
     pub(super) fn detail(&self, guest: &GuestKey) -> Detail {
-        let past = self.past();
-        let its = past.moments.iter().rev().filter(|(key, _)| key == guest);
+        let past = self.lock_state();
+        let its = past.entries.iter().rev().filter(|(key, _)| key == guest);
         Detail {
             samples: past
                 .samples
@@ -53,7 +53,7 @@ impl History {
 
     /// Adds a load sample for each running guest, and drops the samples of the others.
     pub(super) fn add_loads(&self, inventory: &Inventory, loads: &[Load]) {
-        let mut past = self.past();
+        let mut past = self.lock_state();
         let mut before = std::mem::take(&mut past.samples);
         for (guest, load) in
             inventory.guests.iter().zip(loads).filter(|(_, load)| **load != Load::default())
@@ -69,14 +69,14 @@ impl History {
 
     /// Records the guests that appeared, changed state or disappeared. An engine's first listing is
     /// not a change.
-    pub(super) fn tell_changes(&self, before: &Inventory, now: &Inventory) {
+    pub(super) fn record_changes(&self, before: &Inventory, now: &Inventory) {
         for guest in &now.guests {
             let was_listed = before
                 .status(guest.source())
                 .is_some_and(|it| it.health == Health::Ok || it.known_ms.is_some());
-            let words = match before.guest(&guest.full_key()) {
+            let text = match before.guest(&guest.full_key()) {
                 Some(was) if was.state != guest.state => {
-                    format!("was {}, and is {}", was.state, guest.state_in_words())
+                    format!("was {}, and is {}", was.state, guest.describe_state())
                 }
                 Some(was) if was.pid.is_some() && guest.pid.is_some() && was.pid != guest.pid => {
                     "has restarted".to_owned()
@@ -84,18 +84,18 @@ impl History {
                 None if was_listed => format!("is new, and {}", guest.state),
                 _ => continue,
             };
-            self.tell_change(guest, guest.state.word(), &words);
+            self.record_change(guest, guest.state.as_str(), &text);
         }
         for guest in before.guests.iter().filter(|guest| now.guest(&guest.full_key()).is_none()) {
-            self.tell_change(guest, "gone", "is gone");
+            self.record_change(guest, "gone", "is gone");
         }
     }
 
     /// Records a step of a power operation: `asked`, `accepted`, `done` or `failed`.
-    pub(super) fn tell_step(&self, guest: &Guest, operation: &str, step: &str, words: &str) {
-        let mut happening = self.note("guest-power", guest, words);
-        (happening.data["operation"], happening.data["step"]) = (json!(operation), json!(step));
-        self.node.happenings().tell(happening, self.node.now().wall_ms);
+    pub(super) fn record_step(&self, guest: &Guest, operation: &str, step: &str, text: &str) {
+        let mut event = self.add_entry("guest-power", guest, text);
+        (event.data["operation"], event.data["step"]) = (json!(operation), json!(step));
+        self.node.events().publish(event, self.node.now().wall_ms);
     }
 
     /// Returns the guest's name as `NODE/ENGINE:NAME`.
@@ -103,36 +103,36 @@ impl History {
         format!("{}/{}:{}", self.node.name(), guest.engine, guest.name)
     }
 
-    fn tell_change(&self, guest: &Guest, state: &str, words: &str) {
-        let (mut happening, now) =
-            (self.note("guest", guest, &format!("it {words}")), self.node.now());
-        happening.message = format!("{} {words}", self.name_of(guest));
-        happening.data["state"] = json!(state);
-        let mut past = self.past();
-        past.events.refill(EVENTS, now.mono);
+    fn record_change(&self, guest: &Guest, state: &str, text: &str) {
+        let (mut event, now) =
+            (self.add_entry("guest", guest, &format!("it {text}")), self.node.now());
+        event.message = format!("{} {text}", self.name_of(guest));
+        event.data["state"] = json!(state);
+        let mut past = self.lock_state();
+        past.events.refill(EVENT_RATE_LIMIT, now.mono);
         if past.events.take() {
-            self.node.happenings().tell(happening, now.wall_ms);
+            self.node.events().publish(event, now.wall_ms);
         }
     }
 
     /// Adds a history entry and returns its event.
-    fn note(&self, kind: &'static str, guest: &Guest, words: &str) -> Happening {
-        let mut past = self.past();
-        if past.moments.len() == MOMENTS_MAX {
-            past.moments.pop_front();
+    fn add_entry(&self, kind: &'static str, guest: &Guest, text: &str) -> FeedEvent {
+        let mut past = self.lock_state();
+        if past.entries.len() == ENTRIES_MAX {
+            past.entries.pop_front();
         }
-        past.moments.push_back((
+        past.entries.push_back((
             guest.full_key(),
-            Moment { at_ms: self.node.now().wall_ms, message: words.to_owned() },
+            Moment { at_ms: self.node.now().wall_ms, message: text.to_owned() },
         ));
         let data = json!({"id": self.node.id(), "engine": guest.engine, "key": guest.key()});
-        Happening {
+        FeedEvent {
             data,
-            ..Happening::here(kind, &self.node.name(), format!("{}: {words}", self.name_of(guest)))
+            ..FeedEvent::local(kind, &self.node.name(), format!("{}: {text}", self.name_of(guest)))
         }
     }
 
-    fn past(&self) -> MutexGuard<'_, Past> {
-        self.past.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> MutexGuard<'_, GuestHistoryState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

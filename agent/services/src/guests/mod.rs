@@ -5,17 +5,17 @@
 //! interested, and `replication` stores inventories for when their nodes are offline. Data that
 //! cannot be fetched now is shown as last known, with its age.
 
-mod answering;
-mod census;
+mod cache;
+mod collector;
 mod drain;
 mod history;
-mod keeper;
-mod own;
+mod local;
 mod power;
+mod remote;
+mod replication;
+mod rpc;
 mod sampling;
-mod shelf;
 mod source;
-mod survey;
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -23,8 +23,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_engines::Places;
-use peerage_helper::Hands;
+use peerage_engines::EnginePaths;
+use peerage_helper::HelperClient;
 use peerage_mesh::Session;
 use peerage_model::guests::{Detail, GuestKey, Inventory};
 use peerage_node::node::Node;
@@ -32,33 +32,33 @@ use peerage_types::id::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use self::history::History;
-use self::keeper::Keeper;
-use self::own::Own;
-use self::shelf::Shelf;
-use self::survey::Survey;
+use self::cache::FileCache;
+use self::history::GuestHistory;
+use self::local::LocalGuests;
+use self::remote::RemoteInventories;
+use self::replication::InventoryReplicator;
 
 pub use drain::{Drain, Drains};
-pub use power::{Power, PowerCounts, Wish};
-pub use survey::Seen;
+pub use power::{Power, PowerCounts, PowerRequest};
+pub use remote::NodeGuests;
 
 /// Subdirectory of the data directory for guest state.
-const FOLDER: &str = "guests";
+const STATE_DIR: &str = "guests";
 
 /// Timeout for a stopping node to send its last inventory to its replicas.
-const FAREWELL_MAX: Duration = Duration::from_millis(500);
+const SHUTDOWN_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A handle to the guest service. Cheap to clone.
 #[derive(Clone)]
 pub struct Guests {
     node: Arc<Node>,
-    own: watch::Receiver<Own>,
-    history: History,
-    shelf: Shelf,
+    own: watch::Receiver<LocalGuests>,
+    history: GuestHistory,
+    cache: FileCache,
     /// Counts changes to the known guests, on this node or others.
-    news: watch::Sender<u64>,
+    change_count: watch::Sender<u64>,
     /// The components that run while the node is in a cluster.
-    shared: watch::Sender<Option<(Arc<Survey>, Arc<Keeper>)>>,
+    shared: watch::Sender<Option<(Arc<RemoteInventories>, Arc<InventoryReplicator>)>>,
     /// Starts and stops the guests of this node.
     pub power: Arc<Power>,
     /// Drains and resumes this node.
@@ -70,80 +70,103 @@ impl Guests {
     /// members' requests.
     pub fn spawn(
         node: Arc<Node>,
-        places: Places,
-        hands: Hands,
+        places: EnginePaths,
+        helper: HelperClient,
         data: &Path,
         sessions: mpsc::Receiver<Session>,
     ) -> Self {
-        let (shelf, history, news) =
-            (Shelf::new(data.join(FOLDER)), History::new(node.clone()), watch::Sender::new(0));
-        let (own, lost_units) =
-            census::spawn(places, hands.clone(), shelf.clone(), history.clone(), news.clone());
-        let guests = Self::of(own, lost_units, hands, shelf, history, news);
-        tokio::spawn(guests.clone().take_part(sessions));
+        let (cache, history, change_count) = (
+            FileCache::new(data.join(STATE_DIR)),
+            GuestHistory::new(node.clone()),
+            watch::Sender::new(0),
+        );
+        let (own, lost_units) = collector::spawn(
+            places,
+            helper.clone(),
+            cache.clone(),
+            history.clone(),
+            change_count.clone(),
+        );
+        let guests = Self::from_parts(own, lost_units, helper, cache, history, change_count);
+        tokio::spawn(guests.clone().run_cluster_tasks(sessions));
         guests
     }
 
     /// Creates a service without guests or tasks, for a node without a real host, such as a
     /// simulated one.
-    pub fn none(node: Arc<Node>, hands: Hands, data: &Path) -> Self {
-        let (own, lost_units) = (watch::channel(Own::default()).1, mpsc::channel(1).0);
-        Self::of(
+    pub fn disabled(node: Arc<Node>, helper: HelperClient, data: &Path) -> Self {
+        let (own, lost_units) = (watch::channel(LocalGuests::default()).1, mpsc::channel(1).0);
+        Self::from_parts(
             own,
             lost_units,
-            hands,
-            Shelf::new(data.join(FOLDER)),
-            History::new(node),
+            helper,
+            FileCache::new(data.join(STATE_DIR)),
+            GuestHistory::new(node),
             watch::Sender::new(0),
         )
     }
 
-    fn of(
-        own: watch::Receiver<Own>,
+    fn from_parts(
+        own: watch::Receiver<LocalGuests>,
         lost_units: mpsc::Sender<GuestKey>,
-        hands: Hands,
-        shelf: Shelf,
-        history: History,
-        news: watch::Sender<u64>,
+        helper: HelperClient,
+        cache: FileCache,
+        history: GuestHistory,
+        change_count: watch::Sender<u64>,
     ) -> Self {
         let node = history.node.clone();
         let power =
-            Arc::new(Power::new(own.clone(), hands, shelf.clone(), history.clone(), lost_units));
+            Arc::new(Power::new(own.clone(), helper, cache.clone(), history.clone(), lost_units));
         let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone()));
-        Self { node, own, history, shelf, news, shared: watch::Sender::new(None), power, drains }
+        Self {
+            node,
+            own,
+            history,
+            cache,
+            change_count,
+            shared: watch::Sender::new(None),
+            power,
+            drains,
+        }
     }
 
     /// Returns the guests of these nodes, and keeps watching the nodes for a minute. Waits up to a
     /// second for nodes that were not being watched; a node with no data by then is omitted.
-    pub async fn survey(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Seen> {
+    pub async fn fetch(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
         let others = async {
-            if let Some(survey) = self.following() {
-                survey.settled(nodes).await;
+            if let Some(remote_inventories) = self.remote_inventories() {
+                remote_inventories.wait_for_first_responses(nodes).await;
             }
         };
-        tokio::join!(Own::ready(&self.own), others);
-        self.glance(nodes)
+        tokio::join!(LocalGuests::wait_ready(&self.own), others);
+        self.cached(nodes)
     }
 
     /// Like [`survey`](Self::survey), but returns the cached data without waiting.
-    pub fn glance(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Seen> {
-        let mut seen = self.following().map(|survey| survey.glance(nodes)).unwrap_or_default();
-        let Own { inventory, loads, .. } = self.own.borrow().clone();
-        seen.insert(self.node.id(), Seen { inventory, loads, age: None });
+    pub fn cached(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
+        let mut seen = self
+            .remote_inventories()
+            .map(|remote_inventories| remote_inventories.cached(nodes))
+            .unwrap_or_default();
+        let LocalGuests { inventory, loads, .. } = self.own.borrow().clone();
+        seen.insert(self.node.id(), NodeGuests { inventory, loads, age: None });
         seen
     }
 
     /// Queries another node again. The next [`survey`](Self::survey) waits up to a second for the
     /// response.
     pub fn refresh(&self, node: NodeId) {
-        if let Some(survey) = self.following() {
-            survey.refresh(node);
+        if let Some(remote_inventories) = self.remote_inventories() {
+            remote_inventories.refresh(node);
         }
     }
 
     /// Returns the inventories of this node and of all recently watched nodes.
-    pub fn known(&self) -> Vec<(NodeId, Arc<Inventory>)> {
-        let mut known = self.following().map(|survey| survey.known()).unwrap_or_default();
+    pub fn known_inventories(&self) -> Vec<(NodeId, Arc<Inventory>)> {
+        let mut known = self
+            .remote_inventories()
+            .map(|remote_inventories| remote_inventories.known_inventories())
+            .unwrap_or_default();
         known.push((self.node.id(), self.inventory()));
         known
     }
@@ -155,60 +178,62 @@ impl Guests {
 
     /// Returns the history of a guest. It is empty if the guest's node does not respond.
     pub async fn detail(&self, node: NodeId, guest: GuestKey) -> Detail {
-        match self.following().filter(|_| node != self.node.id()) {
-            Some(survey) => survey.detail(node, guest).await.unwrap_or_default(),
+        match self.remote_inventories().filter(|_| node != self.node.id()) {
+            Some(remote_inventories) => {
+                remote_inventories.detail(node, guest).await.unwrap_or_default()
+            }
             None => self.history.detail(&guest),
         }
     }
 
     /// Returns a watch on a counter that increases whenever the known guests change. Load samples
     /// and ages do not count as changes.
-    pub fn news(&self) -> watch::Receiver<u64> {
-        self.news.subscribe()
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.change_count.subscribe()
     }
 
     /// Sends the latest inventory to its replicas, and saves the local state to disk.
     pub async fn stop(&self) {
-        let keeper = self.shared.borrow().as_ref().map(|(_, keeper)| keeper.clone());
+        let replicator = self.shared.borrow().as_ref().map(|(_, replicator)| replicator.clone());
         let keeping = async {
-            if let Some(keeper) = keeper {
-                tokio::join!(keeper.hand_over(), keeper.save());
+            if let Some(replicator) = replicator {
+                tokio::join!(replicator.push_own(), replicator.save());
             }
         };
-        let saving = census::save(&self.own, &self.shelf, self.node.now().wall_ms);
-        let _ = timeout(FAREWELL_MAX, async { tokio::join!(keeping, saving) }).await;
+        let saving = collector::save(&self.own, &self.cache, self.node.now().wall_ms);
+        let _ = timeout(SHUTDOWN_SYNC_TIMEOUT, async { tokio::join!(keeping, saving) }).await;
     }
 
-    fn following(&self) -> Option<Arc<Survey>> {
-        self.shared.borrow().as_ref().map(|(survey, _)| survey.clone())
+    fn remote_inventories(&self) -> Option<Arc<RemoteInventories>> {
+        self.shared.borrow().as_ref().map(|(remote_inventories, _)| remote_inventories.clone())
     }
 
     /// Shares guest data with each cluster that the node is in.
-    async fn take_part(self, mut sessions: mpsc::Receiver<Session>) {
-        let mut memberships = self.node.memberships();
+    async fn run_cluster_tasks(self, mut sessions: mpsc::Receiver<Session>) {
+        let mut memberships = self.node.watch_membership();
         loop {
             let membership = memberships.borrow_and_update().clone();
             let working = async {
                 let Some(membership) = membership else { return self.shared.send_replace(None) };
-                let keeper = Arc::new(Keeper::new(
+                let replicator = Arc::new(InventoryReplicator::new(
                     self.node.clone(),
                     membership.clone(),
                     self.own.clone(),
-                    self.shelf.clone(),
+                    self.cache.clone(),
                 ));
-                let survey = Arc::new(Survey::new(
+                let remote_inventories = Arc::new(RemoteInventories::new(
                     self.node.clone(),
                     membership.clone(),
-                    keeper.clone(),
-                    self.news.clone(),
+                    replicator.clone(),
+                    self.change_count.clone(),
                 ));
-                self.shared.send_replace(Some((survey.clone(), keeper.clone())));
+                self.shared.send_replace(Some((remote_inventories.clone(), replicator.clone())));
                 tokio::join!(
-                    answering::answer(&mut sessions, &self.own, &self.history, &keeper),
-                    own::tell_summary(self.own.clone(), &membership),
-                    keeper.run(),
-                    survey.run(),
-                    self.drains.note_interruption(&membership),
+                    rpc::serve(&mut sessions, &self.own, &self.history, &replicator),
+                    local::publish_summary(self.own.clone(), &membership),
+                    replicator.run(),
+                    remote_inventories.run(),
+                    self.drains.mark_if_interrupted(&membership),
                 );
                 None
             };
@@ -216,8 +241,8 @@ impl Guests {
                 () = async { working.await; pending().await } => {}
                 changed = memberships.changed() => if changed.is_err() { return },
             }
-            if let Some(survey) = self.following() {
-                survey.end();
+            if let Some(remote_inventories) = self.remote_inventories() {
+                remote_inventories.stop();
             }
         }
     }

@@ -7,41 +7,43 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use peerage_api::guests::Powered;
-use peerage_api::{ApiError, ErrorCode, HowLong};
+use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use peerage_engines as engines;
-use peerage_helper::Hands;
-use peerage_model::guests::{Action, Guest, GuestKey, Health, Need, Order, State, Taken};
+use peerage_helper::HelperClient;
+use peerage_model::guests::{
+    Action, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, State,
+};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::history::History;
-use super::own::Own;
-use super::shelf::Shelf;
+use super::cache::FileCache;
+use super::history::GuestHistory;
+use super::local::LocalGuests;
 
 /// Maximum number of concurrent operations.
-const AT_ONCE: usize = 64;
+const CONCURRENT_OPERATIONS_MAX: usize = 64;
 
 /// Maximum number of remembered operations. The next constant is their retention, in milliseconds.
 const REMEMBERED_MAX: usize = 1024;
 const REMEMBERED_MS: u64 = 3_600_000;
 
 /// Cache file with the ids of recent operations.
-const BEGUN: &str = "operations";
+const OPERATIONS_FILE: &str = "operations";
 
 /// Extra time allowed for the engine beyond the guest's deadline, so that a kill at the deadline is
 /// still reported.
-const LATE_MAX: Duration = Duration::from_secs(10);
+const DEADLINE_GRACE: Duration = Duration::from_secs(10);
 
 /// Time for an engine's listing to reflect an action. The next constant is the wait for a stale
 /// listing before an action is skipped.
-const SHOWN_WITHIN: Duration = Duration::from_secs(5);
-const LAG: Duration = Duration::from_millis(1200);
+const LISTING_UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
+const LISTING_LAG: Duration = Duration::from_millis(1200);
 
-type Outcome = Result<Powered, ApiError>;
+type PowerResult = Result<Powered, ApiError>;
 
 /// A request for a power action.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct PowerRequest {
     /// The guest.
     pub guest: GuestKey,
     /// The action to perform.
@@ -54,7 +56,7 @@ pub struct Wish {
     pub by: String,
 }
 
-impl Wish {
+impl PowerRequest {
     /// Generates a random operation id.
     pub fn new_id() -> String {
         format!("{:016x}", rand::random::<u64>())
@@ -72,36 +74,47 @@ pub struct PowerCounts {
 
 /// Performs power actions on this node's guests.
 pub struct Power {
-    own: watch::Receiver<Own>,
-    hands: Hands,
-    shelf: Shelf,
-    history: History,
+    own: watch::Receiver<LocalGuests>,
+    helper: HelperClient,
+    cache: FileCache,
+    history: GuestHistory,
     lost_units: mpsc::Sender<GuestKey>,
-    operations: Mutex<BTreeMap<(GuestKey, String), Operation>>,
-    turns: Arc<Semaphore>,
+    operations: Mutex<BTreeMap<(GuestKey, String), PowerOperation>>,
+    permits: Arc<Semaphore>,
     /// Held while the operations file is read and written.
-    noting: tokio::sync::Mutex<()>,
+    file_lock: tokio::sync::Mutex<()>,
     done: AtomicU64,
     failed: AtomicU64,
 }
 
-struct Operation {
+struct PowerOperation {
     action: Action,
     at_ms: u64,
-    outcome: watch::Receiver<Option<Outcome>>,
+    outcome: watch::Receiver<Option<PowerResult>>,
 }
 
 impl Power {
     pub(super) fn new(
-        own: watch::Receiver<Own>,
-        hands: Hands,
-        shelf: Shelf,
-        history: History,
+        own: watch::Receiver<LocalGuests>,
+        helper: HelperClient,
+        cache: FileCache,
+        history: GuestHistory,
         lost_units: mpsc::Sender<GuestKey>,
     ) -> Self {
         let (operations, noting, done, failed) = Default::default();
-        let turns = Arc::new(Semaphore::new(AT_ONCE));
-        Self { own, hands, shelf, history, lost_units, operations, turns, noting, done, failed }
+        let turns = Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX));
+        Self {
+            own,
+            helper,
+            cache,
+            history,
+            lost_units,
+            operations,
+            permits: turns,
+            file_lock: noting,
+            done,
+            failed,
+        }
     }
 
     /// Performs an action and waits for it to finish, or waits for the earlier operation with the
@@ -110,8 +123,8 @@ impl Power {
     /// # Errors
     /// If the guest does not exist, the action is not valid in its state, the helper's allowlist
     /// forbids it, the engine refuses it, or the guest does not comply in time.
-    pub async fn act(self: &Arc<Self>, wish: Wish) -> Outcome {
-        let mut outcome = self.begin(wish)?;
+    pub async fn perform(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
+        let mut outcome = self.begin(request)?;
         let ended =
             outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         ended.unwrap_or_else(|| {
@@ -127,26 +140,33 @@ impl Power {
         }
     }
 
-    fn begin(self: &Arc<Self>, wish: Wish) -> Result<watch::Receiver<Option<Outcome>>, ApiError> {
+    fn begin(
+        self: &Arc<Self>,
+        request: PowerRequest,
+    ) -> Result<watch::Receiver<Option<PowerResult>>, ApiError> {
         let (key, at_ms) =
-            ((wish.guest.clone(), wish.operation.clone()), self.history.node.now().wall_ms);
+            ((request.guest.clone(), request.operation.clone()), self.history.node.now().wall_ms);
         let mut operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_ended = |operation: &Operation| operation.outcome.borrow().is_some();
+        let has_ended = |operation: &PowerOperation| operation.outcome.borrow().is_some();
         operations.retain(|_, it| !has_ended(it) || at_ms.saturating_sub(it.at_ms) < REMEMBERED_MS);
         match operations.get(&key) {
-            Some(earlier) if earlier.action == wish.action => return Ok(earlier.outcome.clone()),
-            Some(Operation { action, .. }) => {
+            Some(earlier) if earlier.action == request.action => {
+                return Ok(earlier.outcome.clone());
+            }
+            Some(PowerOperation { action, .. }) => {
                 let message =
-                    format!("the operation {} was to {action} this guest", wish.operation);
+                    format!("the operation {} was to {action} this guest", request.operation);
                 return Err(ApiError::new(ErrorCode::BadRequest, message)
                     .hint("give each action an id of its own"));
             }
             None => {}
         }
-        let turn = self.turns.clone().try_acquire_owned().map_err(|_| {
+        let turn = self.permits.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(
                 ErrorCode::Busy,
-                format!("{AT_ONCE} guests of this node are being started or stopped"),
+                format!(
+                    "{CONCURRENT_OPERATIONS_MAX} guests of this node are being started or stopped"
+                ),
             )
             .hint("try again in a moment")
         })?;
@@ -158,40 +178,43 @@ impl Power {
             operations.remove(&oldest);
         }
         let (ended, outcome) = watch::channel(None);
-        operations.insert(key, Operation { action: wish.action, at_ms, outcome: outcome.clone() });
+        operations.insert(
+            key,
+            PowerOperation { action: request.action, at_ms, outcome: outcome.clone() },
+        );
         let power = self.clone();
         tokio::spawn(async move {
-            ended.send_replace(Some(power.carry_out(&wish).await));
+            ended.send_replace(Some(power.run_operation(&request).await));
             drop(turn);
         });
         Ok(outcome)
     }
 
-    async fn carry_out(&self, wish: &Wish) -> Outcome {
-        let Wish { action, operation, by, .. } = wish;
-        let mut own = Own::ready(&self.own).await;
-        if own.inventory.guest(&wish.guest).is_none() {
-            own = Own::whole(&self.own).await;
+    async fn run_operation(&self, request: &PowerRequest) -> PowerResult {
+        let PowerRequest { action, operation, by, .. } = request;
+        let mut own = LocalGuests::wait_ready(&self.own).await;
+        if own.inventory.guest(&request.guest).is_none() {
+            own = LocalGuests::wait_complete(&self.own).await;
         }
-        let guest = own.inventory.guest(&wish.guest).ok_or_else(|| {
+        let guest = own.inventory.guest(&request.guest).ok_or_else(|| {
             ApiError::new(
                 ErrorCode::NotFound,
-                format!("{} has no guest {}", self.history.node.name(), wish.guest),
+                format!("{} has no guest {}", self.history.node.name(), request.guest),
             )
             .hint("`peerage guests` lists them")
         })?;
-        self.history.tell_step(guest, operation, "asked", &format!("{by} asks to {action} it"));
-        let (name, done) = (self.history.name_of(guest), self.done_to(guest, wish).await);
-        let (count, step, words) = match &done {
-            Ok((_, words)) => (&self.done, "done", words),
+        self.history.record_step(guest, operation, "asked", &format!("{by} asks to {action} it"));
+        let (name, done) = (self.history.name_of(guest), self.execute(guest, request).await);
+        let (count, step, text) = match &done {
+            Ok((_, text)) => (&self.done, "done", text),
             Err(error) => (&self.failed, "failed", &error.message),
         };
         count.fetch_add(1, Ordering::Relaxed);
-        self.history.tell_step(guest, operation, step, words);
+        self.history.record_step(guest, operation, step, text);
         let (changed, message) =
             done.map_err(|error| ApiError { message: format!("{name}: {error}"), ..error })?;
         let now = self.own.borrow();
-        let state = match now.inventory.guest(&wish.guest) {
+        let state = match now.inventory.guest(&request.guest) {
             Some(_) if !is_current(&now, guest) => State::Unknown,
             now => now.map_or(State::Stopped, |guest| guest.state),
         };
@@ -207,61 +230,78 @@ impl Power {
 
     /// Performs the action. Returns whether the engine was called, and a message about the guest's
     /// resulting state.
-    async fn done_to(&self, guest: &Guest, wish: &Wish) -> Result<(bool, String), ApiError> {
-        self.note(wish).await?;
-        let (action, engine) = (wish.action, guest.engine);
-        let need = |own: &Own| {
-            let now = own.inventory.guest(&wish.guest).filter(|_| is_current(own, guest));
+    async fn execute(
+        &self,
+        guest: &Guest,
+        request: &PowerRequest,
+    ) -> Result<(bool, String), ApiError> {
+        self.persist_operation(request).await?;
+        let (action, engine) = (request.action, guest.engine);
+        let need = |own: &LocalGuests| {
+            let now = own.inventory.guest(&request.guest).filter(|_| is_current(own, guest));
             action.need(engine, now.map_or(State::Unknown, |now| now.state))
         };
         // The guest may have been stopped a moment ago, and the listing may not show it yet.
-        let own = self.until(Instant::now() + LAG, |own| need(own) == Need::Engine).await;
-        let before = own.inventory.guest(&wish.guest).unwrap_or(guest);
+        let own = self
+            .wait_until(Instant::now() + LISTING_LAG, |own| need(own) == PowerRequirement::Engine)
+            .await;
+        let before = own.inventory.guest(&request.guest).unwrap_or(guest);
         match need(&own) {
-            Need::Nothing => return Ok((false, format!("it is {} already", before.state))),
-            Need::Impossible(why) => return Err(ApiError::new(ErrorCode::Refused, why)),
+            PowerRequirement::Nothing => {
+                return Ok((false, format!("it is {} already", before.state)));
+            }
+            PowerRequirement::Impossible(why) => {
+                return Err(ApiError::new(ErrorCode::Refused, why));
+            }
 
-            Need::Engine => {}
+            PowerRequirement::Engine => {}
         }
-        let order = Order::new(before, action, wish.timeout);
-        let (deadline, given) = (Instant::now() + order.deadline(), HowLong(order.deadline()));
-        let taken = timeout(order.deadline() + LATE_MAX, self.order(&own, order)).await.map_err(
-            |_| {
+        let order = PowerOrder::new(before, action, request.timeout);
+        let (deadline, given) =
+            (Instant::now() + order.deadline(), HumanDuration(order.deadline()));
+        let taken = timeout(order.deadline() + DEADLINE_GRACE, self.send_order(&own, order))
+            .await
+            .map_err(|_| {
                 ApiError::new(
                     ErrorCode::Failed,
                     format!("{engine} has not answered within {given}"),
                 )
                 .hint("it may still do it: `peerage guest show` shows the state")
-            },
-        )??;
-        if taken == Taken::NoUnit {
-            let _ = self.lost_units.try_send(wish.guest.clone());
+            })??;
+        if taken == PowerOutcome::NoUnit {
+            let _ = self.lost_units.try_send(request.guest.clone());
             return Err(ApiError::new(
                 ErrorCode::NotFound,
                 "neither the container nor its unit exists any more",
             ));
         }
-        self.history.tell_step(
+        self.history.record_step(
             before,
-            &wish.operation,
+            &request.operation,
             "accepted",
             &format!("{engine} has accepted the {action}"),
         );
-        if taken == Taken::Untold {
+        if taken == PowerOutcome::Untold {
             return Ok((
                 true,
                 format!("it was asked to reboot; {engine} does not report whether it does"),
             ));
         }
-        let is_seen = |own: &Own| action.is_seen(before, own.inventory.guest(&wish.guest));
+        let is_seen = |own: &LocalGuests| {
+            action.has_taken_effect(before, own.inventory.guest(&request.guest))
+        };
         let own = self
-            .until(
-                if taken == Taken::Begun { deadline } else { Instant::now() + SHOWN_WITHIN },
+            .wait_until(
+                if taken == PowerOutcome::Begun {
+                    deadline
+                } else {
+                    Instant::now() + LISTING_UPDATE_TIMEOUT
+                },
                 is_seen,
             )
             .await;
-        let now = own.inventory.guest(&wish.guest);
-        if taken == Taken::Begun && !is_seen(&own) {
+        let now = own.inventory.guest(&request.guest);
+        if taken == PowerOutcome::Begun && !is_seen(&own) {
             let state = now.map_or(State::Unknown, |now| now.state);
             let message = format!(
                 "it is still {state}, {given} after {engine} asked it to {action}; nothing has killed it"
@@ -290,7 +330,11 @@ impl Power {
 
     /// Sends an order to the engine, with the agent's own privileges or, if denied, through the
     /// helper.
-    async fn order(&self, own: &Own, order: Order) -> Result<Taken, ApiError> {
+    async fn send_order(
+        &self,
+        own: &LocalGuests,
+        order: PowerOrder,
+    ) -> Result<PowerOutcome, ApiError> {
         let source = order.source;
         let failed = |why: &str| ApiError::new(ErrorCode::Failed, format!("{source} says: {why}"));
         let site = own
@@ -299,10 +343,10 @@ impl Power {
             .find(|site| site.source == source)
             .ok_or_else(|| failed("it is not installed"))?;
         let denied = match engines::power(site, &order).await {
-            Err(trouble) if trouble.health == Health::Denied => trouble,
-            taken => return taken.map_err(|trouble| failed(&trouble.why)),
+            Err(error) if error.health == Health::Denied => error,
+            taken => return taken.map_err(|error| failed(&error.why)),
         };
-        match self.hands.power(order, site.is_configured.then(|| site.place.clone())).await {
+        match self.helper.power(order, site.is_configured.then(|| site.place.clone())).await {
             Ok(taken) => taken.map_err(|why| failed(&why)),
             Err(remedy) => {
                 let message =
@@ -314,26 +358,32 @@ impl Power {
 
     /// Persists an operation's id before it begins, so that it is not repeated after an agent
     /// crash.
-    async fn note(&self, wish: &Wish) -> Result<(), ApiError> {
-        let (_turn, now_ms) = (self.noting.lock().await, self.history.node.now().wall_ms);
-        let mut all: Vec<(GuestKey, String, u64)> = self.shelf.read(BEGUN).await;
+    async fn persist_operation(&self, request: &PowerRequest) -> Result<(), ApiError> {
+        let (_turn, now_ms) = (self.file_lock.lock().await, self.history.node.now().wall_ms);
+        let mut all: Vec<(GuestKey, String, u64)> = self.cache.read(OPERATIONS_FILE).await;
         all.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
         if all
             .iter()
-            .any(|(guest, operation, _)| *guest == wish.guest && *operation == wish.operation)
+            .any(|(guest, operation, _)| *guest == request.guest && *operation == request.operation)
         {
             let message =
                 "this operation was begun before the agent restarted, and is not repeated";
             return Err(ApiError::new(ErrorCode::Failed, message)
                 .hint("`peerage guest show` shows what has become of it"));
         }
-        all.push((wish.guest.clone(), wish.operation.clone(), now_ms));
-        self.shelf.write(BEGUN, all.split_off(all.len().saturating_sub(REMEMBERED_MAX))).await;
+        all.push((request.guest.clone(), request.operation.clone(), now_ms));
+        self.cache
+            .write(OPERATIONS_FILE, all.split_off(all.len().saturating_sub(REMEMBERED_MAX)))
+            .await;
         Ok(())
     }
 
     /// Waits until `is_wanted` holds or the deadline passes, and returns the snapshot.
-    async fn until(&self, deadline: Instant, is_wanted: impl FnMut(&Own) -> bool) -> Own {
+    async fn wait_until(
+        &self,
+        deadline: Instant,
+        is_wanted: impl FnMut(&LocalGuests) -> bool,
+    ) -> LocalGuests {
         let mut own = self.own.clone();
         let _ = timeout_at(deadline, own.wait_for(is_wanted)).await;
         own.borrow().clone()
@@ -341,6 +391,6 @@ impl Power {
 }
 
 /// Returns whether the listing of a guest's engine is up to date.
-fn is_current(own: &Own, guest: &Guest) -> bool {
+fn is_current(own: &LocalGuests, guest: &Guest) -> bool {
     own.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok)
 }

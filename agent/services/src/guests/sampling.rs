@@ -8,7 +8,7 @@ use peerage_model::guests::{Engine, Guest, GuestKey, Inventory, Kind, Load, Netw
 use tokio::time::Instant;
 
 /// Minimum interval over which CPU usage is measured.
-const SPAN_MIN: Duration = Duration::from_millis(500);
+const CPU_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// The latest sample of each running guest.
 #[derive(Debug, Clone, Default)]
@@ -28,15 +28,17 @@ struct Sample {
 impl Samples {
     /// Takes new samples of all guests, or only of those that have just started. Reads files, so it
     /// may block.
-    pub(super) fn next(mut self, inventory: &Inventory, of_all: bool) -> Self {
+    pub(super) fn resample(mut self, inventory: &Inventory, of_all: bool) -> Self {
         let neighbours = Neighbours::read();
         let sample = |guest: &Guest| {
             let key = guest.full_key();
             let sample = match self.0.remove(&key).filter(|before| before.pid == guest.pid) {
-                Some(before) if (!of_all && !before.is_first) || before.at.elapsed() < SPAN_MIN => {
+                Some(before)
+                    if (!of_all && !before.is_first) || before.at.elapsed() < CPU_INTERVAL_MIN =>
+                {
                     before
                 }
-                before => Sample::of(guest, before, &neighbours),
+                before => Sample::measure(guest, before, &neighbours),
             };
             (key, sample)
         };
@@ -44,13 +46,13 @@ impl Samples {
     }
 
     /// Returns whether any running guest has no load measurement yet.
-    pub(super) fn lack(&self, inventory: &Inventory) -> bool {
-        let lacks = |guest: &Guest| self.of(guest).is_none_or(|sample| sample.is_first);
+    pub(super) fn is_incomplete(&self, inventory: &Inventory) -> bool {
+        let lacks = |guest: &Guest| self.get(guest).is_none_or(|sample| sample.is_first);
         inventory.guests.iter().any(|guest| !guest.state.is_off() && lacks(guest))
     }
 
     pub(super) fn load(&self, guest: &Guest) -> Load {
-        self.of(guest).map(|sample| sample.load).unwrap_or_default()
+        self.get(guest).map(|sample| sample.load).unwrap_or_default()
     }
 
     pub(super) fn networks(&self) -> BTreeMap<GuestKey, Network> {
@@ -58,7 +60,7 @@ impl Samples {
         known.map(|(key, sample)| (key.clone(), sample.network.clone())).collect()
     }
 
-    fn of(&self, guest: &Guest) -> Option<&Sample> {
+    fn get(&self, guest: &Guest) -> Option<&Sample> {
         self.0
             .get(&guest.full_key())
             .filter(|sample| sample.pid == guest.pid && !guest.state.is_off())
@@ -66,7 +68,7 @@ impl Samples {
 }
 
 impl Sample {
-    fn of(guest: &Guest, before: Option<Self>, neighbours: &Neighbours) -> Self {
+    fn measure(guest: &Guest, before: Option<Self>, neighbours: &Neighbours) -> Self {
         let (at, usage) =
             (Instant::now(), guest.pid.map(|pid| usage_of(pid, guest.kind)).unwrap_or_default());
         let cpu = before.as_ref().and_then(|before| {
@@ -80,7 +82,7 @@ impl Sample {
             }
             (Kind::Container, _, Some(pid)) => network_of(pid),
             // A silent VM's ARP entry expires, but the VM keeps its address.
-            (Kind::Vm, ..) => match neighbours.behind(&guest.macs) {
+            (Kind::Vm, ..) => match neighbours.addresses_of(&guest.macs) {
                 addresses if addresses.is_empty() => {
                     before.map(|before| before.network).unwrap_or_default()
                 }

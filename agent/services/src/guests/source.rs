@@ -4,8 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use peerage_engines::{self as engines, Site};
-use peerage_helper::Hands;
+use peerage_engines::{self as engines, EngineSite};
+use peerage_helper::HelperClient;
 use peerage_model::guests::{Health, Report, Source};
 use peerage_types::backoff::Backoff;
 use tokio::sync::mpsc;
@@ -16,32 +16,42 @@ use tokio::time::{Instant, sleep};
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(600));
 
 /// Polling interval for the helper's files during the backoff.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Forwards an engine's reports until the future is dropped.
-pub(super) async fn follow(site: Site, hands: Hands, census: mpsc::Sender<(Source, Report)>) {
-    let (reports, mut heard) = mpsc::channel(1);
+pub(super) async fn watch_engine(
+    site: EngineSite,
+    helper: HelperClient,
+    collector: mpsc::Sender<(Source, Report)>,
+) {
+    let (reports, mut report_rx) = mpsc::channel(1);
     let passing = async {
-        while let Some(report) = heard.recv().await {
-            census.send((site.source, report)).await.ok()?;
+        while let Some(report) = report_rx.recv().await {
+            collector.send((site.source, report)).await.ok()?;
         }
         Some(())
     };
     tokio::select! {
         _ = passing => {}
-        _ = ask(&site, &hands, &reports) => {}
+        _ = watch_with_fallback(&site, &helper, &reports) => {}
     }
 }
 
-async fn ask(site: &Site, hands: &Hands, reports: &mpsc::Sender<Report>) -> Option<()> {
-    let changed = || hands.files().map(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
+async fn watch_with_fallback(
+    site: &EngineSite,
+    helper: &HelperClient,
+    reports: &mpsc::Sender<Report>,
+) -> Option<()> {
+    let changed =
+        || helper.watched_paths().map(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
     let mut refusals = 0;
     loop {
         let (denied, files) = (engines::watch(site, reports).await?, changed());
-        match hands.guests(site.source, site.is_configured.then(|| site.place.clone())).await {
-            Ok(mut told) => {
+        match helper.watch_guests(site.source, site.is_configured.then(|| site.place.clone())).await
+        {
+            Ok(mut helper_reports) => {
                 let mut has_listed = false;
-                while let Some(report) = told.next().await {
+                while let Some(report) = helper_reports.next().await {
                     has_listed |= matches!(report, Report::Listed { .. });
                     reports.send(report).await.ok()?;
                 }
@@ -61,7 +71,7 @@ async fn ask(site: &Site, hands: &Hands, reports: &mpsc::Sender<Report>) -> Opti
         }
         let retry = Instant::now() + RETRY.wait(refusals);
         while Instant::now() < retry && changed() == files {
-            sleep(LOOK_EVERY.min(retry - Instant::now())).await;
+            sleep(POLL_INTERVAL.min(retry - Instant::now())).await;
         }
         refusals = if changed() == files { refusals.saturating_add(1) } else { 0 };
     }

@@ -3,9 +3,9 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::Operation as _;
-use peerage_api::going_back::{Verified, VerifyHistory};
 use peerage_api::members::{Lag, ListLag};
-use peerage_server::api::Answer;
+use peerage_api::rollback::{Verified, VerifyHistory};
+use peerage_server::api::ApiResult;
 
 use super::page;
 use crate::view::View;
@@ -14,19 +14,19 @@ use crate::view::View;
 pub(crate) const PATH: &str = "/checks";
 
 pub(crate) async fn show(view: View) -> Response {
-    checks(&view, None).await
+    checks_page(&view, None).await
 }
 
 /// Verifies the signatures. This is slow, so it runs only on POST and not on every live refresh.
 pub(crate) async fn verify(view: View) -> Response {
-    checks(&view, Some(view.ask(VerifyHistory {}).await)).await
+    checks_page(&view, Some(view.call(VerifyHistory {}).await)).await
 }
 
-async fn checks(view: &View, verified: Option<Answer<Verified>>) -> Response {
-    let words = &view.words().all_settings;
-    let members = view.listed(ListLag {}).await;
+async fn checks_page(view: &View, verified: Option<ApiResult<Verified>>) -> Response {
+    let words = &view.messages().all_settings;
+    let members = view.visible_items(ListLag {}).await;
     let panels = html! {
-        section.panel { header { h2 { (words.copies) } } (lag(view, &members)) }
+        section.panel { header { h2 { (words.copies) } } (lag_table(view, &members)) }
         form.panel method="post" action=(PATH) {
             header { h2 { (words.signatures) } }
             div.body {
@@ -38,14 +38,14 @@ async fn checks(view: &View, verified: Option<Answer<Verified>>) -> Response {
                     }
                 }
             }
-            div.foot { (view.may_not(VerifyHistory {}.right()).unwrap_or_else(|| html! { button.btn { (words.verify) } })) }
+            div.foot { (view.denied_notice(VerifyHistory {}.right()).unwrap_or_else(|| html! { button.btn { (words.verify) } })) }
         }
     };
     page(view, words.check, verified.and_then(Result::err).as_ref(), &panels)
 }
 
-fn lag(view: &View, members: &[Lag]) -> Markup {
-    let (words, settings) = (&view.words().all_settings, &view.words().settings);
+fn lag_table(view: &View, members: &[Lag]) -> Markup {
+    let (words, settings) = (&view.messages().all_settings, &view.messages().settings);
     html! {
         table.cards {
             thead { tr { @for heading in [settings.node, settings.held_there, words.behind, words.since, words.why] { th { (heading) } } } }

@@ -12,14 +12,17 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
-use super::standing::{moment, why};
-use super::{ACCOUNTS, CERTS, Doubt, below, modify, sheet, tab, values};
+use super::status::{reason_paragraph, relative_time};
+use super::{
+    ACCOUNTS, CERTS, CertConfirmation, form_page, item_path, modify_privilege, split_values,
+    tab_page,
+};
 use crate::page::field;
 use crate::view::View;
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Deed {
+pub(super) enum AcmeAccountAction {
     Update,
     Rollover,
     Deactivate,
@@ -29,7 +32,7 @@ pub(super) enum Deed {
 /// The fields of the account forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Typed {
+pub(super) struct AcmeAccountForm {
     name: String,
     directory: String,
     contact: String,
@@ -44,40 +47,40 @@ pub(super) async fn show(view: View) -> Response {
     page(&view, None).await
 }
 
-pub(super) async fn add(view: View, Form(typed): Form<Typed>) -> Response {
+pub(super) async fn add(view: View, Form(typed): Form<AcmeAccountForm>) -> Response {
     let given = |text: &str| Some(text.trim().replace('\r', "")).filter(|text| !text.is_empty());
     let agree = typed.agreed.as_ref() == Some(&typed.directory);
     let request = AddAccount {
         name: typed.name.trim().to_owned(),
         directory: given(&typed.directory),
-        contact: values(&typed.contact),
+        contact: split_values(&typed.contact),
         agree,
         eab_kid: given(&typed.eab_kid),
         eab_hmac_key: given(&typed.eab_hmac_key),
         ca: given(&typed.ca),
     };
-    let title = view.words().certs.add_account;
-    match view.ask(request).await {
+    let title = view.messages().certs.add_account;
+    match view.call(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
         Err(error) if error.code == ErrorCode::NeedsForce => {
-            sheet(&view, title, None, &form(&view, &typed, Some(&error.message)))
+            form_page(&view, title, None, &form(&view, &typed, Some(&error.message)))
         }
-        Err(error) => sheet(&view, title, Some(&error), &form(&view, &typed, None)),
+        Err(error) => form_page(&view, title, Some(&error), &form(&view, &typed, None)),
     }
 }
 
 pub(super) async fn change(
     view: View,
-    Path((name, deed)): Path<(String, Deed)>,
-    Form(typed): Form<Typed>,
+    Path((name, account_action)): Path<(String, AcmeAccountAction)>,
+    Form(typed): Form<AcmeAccountForm>,
 ) -> Response {
-    let error = match deed {
-        Deed::Update => {
-            view.ask(UpdateAccount { name, contact: values(&typed.contact) }).await.err()
+    let error = match account_action {
+        AcmeAccountAction::Update => {
+            view.call(UpdateAccount { name, contact: split_values(&typed.contact) }).await.err()
         }
-        Deed::Rollover => view.ask(RolloverAccount { name }).await.err(),
-        Deed::Deactivate => view.ask(DeactivateAccount { name }).await.err(),
-        Deed::Remove => view.ask(RemoveAccount { name }).await.err(),
+        AcmeAccountAction::Rollover => view.call(RolloverAccount { name }).await.err(),
+        AcmeAccountAction::Deactivate => view.call(DeactivateAccount { name }).await.err(),
+        AcmeAccountAction::Remove => view.call(RemoveAccount { name }).await.err(),
     };
     match error {
         None => Redirect::to(ACCOUNTS).into_response(),
@@ -85,31 +88,37 @@ pub(super) async fn change(
     }
 }
 
-pub(super) async fn ask(view: View, Path((name, deed)): Path<(String, Deed)>) -> Response {
-    let words = &view.words().certs;
-    let (title, means) = match deed {
-        Deed::Update | Deed::Rollover => return Redirect::to(ACCOUNTS).into_response(),
-        Deed::Deactivate => (words.deactivate_named, words.deactivate_means),
-        Deed::Remove => (words.remove_named, words.remove_account_means),
+pub(super) async fn confirm_page(
+    view: View,
+    Path((name, account_action)): Path<(String, AcmeAccountAction)>,
+) -> Response {
+    let words = &view.messages().certs;
+    let (title, means) = match account_action {
+        AcmeAccountAction::Update | AcmeAccountAction::Rollover => {
+            return Redirect::to(ACCOUNTS).into_response();
+        }
+        AcmeAccountAction::Deactivate => (words.deactivate_named, words.deactivate_means),
+        AcmeAccountAction::Remove => (words.remove_named, words.remove_account_means),
     };
     let means = html! { p { (means) } };
-    Doubt { title: title(&name), means, action: &view.here, back: ACCOUNTS }.page(&view)
+    CertConfirmation { title: title(&name), explanation: means, action: &view.here, back: ACCOUNTS }
+        .page(&view)
 }
 
 async fn page(view: &View, error: Option<&ApiError>) -> Response {
-    let accounts = view.listed(ListAccounts {}).await;
+    let accounts = view.visible_items(ListAccounts {}).await;
     let content = html! {
         @for account in &accounts { (panel(view, account)) }
-        @match view.may_not(modify("")) {
-            Some(why) => { @if accounts.is_empty() { p { (view.words().certs.no_accounts) } } (why) }
-            None => (form(view, &Typed::default(), None)),
+        @match view.denied_notice(modify_privilege("")) {
+            Some(why) => { @if accounts.is_empty() { p { (view.messages().certs.no_accounts) } } (why) }
+            None => (form(view, &AcmeAccountForm::default(), None)),
         }
     };
-    tab(view, ACCOUNTS, error, &content).await
+    tab_page(view, ACCOUNTS, error, &content).await
 }
 
 fn panel(view: &View, account: &AcmeAccount) -> Markup {
-    let (words, path) = (&view.words().certs, below(ACCOUNTS, &account.name));
+    let (words, path) = (&view.messages().certs, item_path(ACCOUNTS, &account.name));
     let (class, word) = match account.state {
         AccountState::Registering => ("turning", words.registering),
         AccountState::Valid => ("pass", words.valid),
@@ -135,11 +144,11 @@ fn panel(view: &View, account: &AcmeAccount) -> Markup {
                 dl.kv {
                     @for (label, fact) in facts { @if let Some(fact) = fact { dt { (label) } dd { code { (fact) } } } }
                     @if let Some(who) = &account.agreed_by {
-                        dt { (words.agreed_by) } dd { (who) (view.words().shell.comma) (moment(view, account.agreed_ms)) }
+                        dt { (words.agreed_by) } dd { (who) (view.messages().shell.comma) (relative_time(view, account.agreed_ms)) }
                     }
                 }
             }
-            @if view.why_not(modify("")).is_none() {
+            @if view.denial_reason(modify_privilege("")).is_none() {
                 form.foot method="post" action={ (path) "/update" } {
                     @if account.state == AccountState::Valid {
                         div.query { input name="contact" value=(contact) placeholder=(words.contact) aria-label=(words.contact); }
@@ -156,8 +165,8 @@ fn panel(view: &View, account: &AcmeAccount) -> Markup {
 
 /// Renders the form for a new account. `terms` is the error message that contains the URL of the
 /// terms.
-fn form(view: &View, typed: &Typed, terms: Option<&str>) -> Markup {
-    let words = &view.words().certs;
+fn form(view: &View, typed: &AcmeAccountForm, terms: Option<&str>) -> Markup {
+    let words = &view.messages().certs;
     html! {
         form.panel #register method="post" action=(ACCOUNTS) {
             header { h2 { (words.new_account) } }
@@ -188,7 +197,7 @@ fn form(view: &View, typed: &Typed, terms: Option<&str>) -> Markup {
                             @let url = url.trim_end_matches([',', '.', ':', ';', ')']);
                             p { a.break href=(url) target="_blank" rel="noreferrer" { (url) } }
                         }
-                        None => (why(Some(terms))),
+                        None => (reason_paragraph(Some(terms))),
                     }
                     label.check { input type="checkbox" name="agreed" value=(typed.directory) required; span { (words.agree) } }
                 }

@@ -8,9 +8,9 @@ use peerage_api::certs::{Ca, GetCa, InitCa, RotateCa};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Deserialize;
 
-use super::standing::moment;
-use super::{CA, Doubt, modify, tab, values};
-use crate::page::{check, field};
+use super::status::relative_time;
+use super::{CA, CertConfirmation, modify_privilege, split_values, tab_page};
+use crate::page::{checkbox, field};
 use crate::view::View;
 
 pub(super) const FINISH: &str = "/ca/finish";
@@ -19,8 +19,8 @@ pub(super) const ROOTS: &str = "/ca/root.crt";
 /// The fields of the CA forms.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Typed {
-    deed: Deed,
+pub(super) struct CaForm {
+    deed: CaAction,
     permit: String,
     unconstrained: bool,
     force: bool,
@@ -28,7 +28,7 @@ pub(super) struct Typed {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Deed {
+enum CaAction {
     #[default]
     Init,
     Rotate,
@@ -36,15 +36,15 @@ enum Deed {
 }
 
 pub(super) async fn show(view: View) -> Response {
-    page(&view, &Typed::default(), None).await
+    page(&view, &CaForm::default(), None).await
 }
 
-pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
-    let Typed { deed, unconstrained, force, .. } = typed;
-    let permit = values(&typed.permit);
-    let changed = match deed {
-        Deed::Init => view.ask(InitCa { permit, unconstrained }).await,
-        deed => view.ask(RotateCa { permit, finish: deed == Deed::Finish, force }).await,
+pub(super) async fn change(view: View, Form(typed): Form<CaForm>) -> Response {
+    let CaForm { deed: action, unconstrained, force, .. } = typed;
+    let permit = split_values(&typed.permit);
+    let changed = match action {
+        CaAction::Init => view.call(InitCa { permit, unconstrained }).await,
+        action => view.call(RotateCa { permit, finish: action == CaAction::Finish, force }).await,
     };
     match changed {
         Ok(_) => Redirect::to(CA).into_response(),
@@ -52,15 +52,16 @@ pub(super) async fn change(view: View, Form(typed): Form<Typed>) -> Response {
     }
 }
 
-pub(super) async fn ask(view: View) -> Response {
-    let words = &view.words().certs;
-    let behind = view.ask(GetCa {}).await.map(|ca| ca.behind).unwrap_or_default();
+pub(super) async fn confirm_finish_page(view: View) -> Response {
+    let words = &view.messages().certs;
+    let behind = view.call(GetCa {}).await.map(|ca| ca.behind).unwrap_or_default();
     let means = html! {
         p { (words.finish_means) }
-        @if !behind.is_empty() { (check("force", words.force, &behind.join(", "), false)) }
+        @if !behind.is_empty() { (checkbox("force", words.force, &behind.join(", "), false)) }
         input type="hidden" name="deed" value="finish";
     };
-    Doubt { title: words.finish.to_owned(), means, action: CA, back: CA }.page(&view)
+    CertConfirmation { title: words.finish.to_owned(), explanation: means, action: CA, back: CA }
+        .page(&view)
 }
 
 pub(super) async fn download(view: View) -> Response {
@@ -68,16 +69,16 @@ pub(super) async fn download(view: View) -> Response {
         (CONTENT_TYPE, "application/x-pem-file"),
         (CONTENT_DISPOSITION, "attachment; filename=\"peerage-root.crt\""),
     ];
-    match view.ask(GetCa {}).await {
+    match view.call(GetCa {}).await {
         Ok(ca) => (headers, ca.pem).into_response(),
-        Err(error) => view.failed(&error),
+        Err(error) => view.error_page(&error),
     }
 }
 
 /// Renders the action that the CA needs from an administrator, if any, for the health list or a
 /// notice.
-pub(super) fn task(view: &View, ca: &Ca) -> Option<Markup> {
-    let (words, is_rotating) = (&view.words().certs, ca.awaits_finish());
+pub(super) fn pending_task(view: &View, ca: &Ca) -> Option<Markup> {
+    let (words, is_rotating) = (&view.messages().certs, ca.awaits_finish());
     let state = match ca.known_to.as_slice() {
         [] if is_rotating => words.rotating.to_owned(),
         [] => return None,
@@ -89,28 +90,28 @@ pub(super) fn task(view: &View, ca: &Ca) -> Option<Markup> {
     })
 }
 
-async fn page(view: &View, typed: &Typed, error: Option<&ApiError>) -> Response {
-    let content = match view.ask(GetCa {}).await {
+async fn page(view: &View, typed: &CaForm, error: Option<&ApiError>) -> Response {
+    let content = match view.call(GetCa {}).await {
         Ok(ca) => html! {
-            @if let Some(task) = task(view, &ca) { div.notice.warned { (task) } }
-            div.grid { (roots(view, &ca)) (rotation(view, &ca, typed)) }
+            @if let Some(task) = pending_task(view, &ca) { div.notice.warned { (task) } }
+            div.grid { (roots_panel(view, &ca)) (rotation_form(view, &ca, typed)) }
         },
-        Err(missing) if missing.code == ErrorCode::NotFound => founding(view, typed),
-        Err(refused) => return view.failed(&refused),
+        Err(missing) if missing.code == ErrorCode::NotFound => init_form(view, typed),
+        Err(refused) => return view.error_page(&refused),
     };
-    tab(view, CA, error, &content).await
+    tab_page(view, CA, error, &content).await
 }
 
-fn founding(view: &View, typed: &Typed) -> Markup {
-    let (words, may_not) = (&view.words().certs, view.may_not(modify("")));
+fn init_form(view: &View, typed: &CaForm) -> Markup {
+    let (words, may_not) = (&view.messages().certs, view.denied_notice(modify_privilege("")));
     html! {
         form.panel.page-narrow method="post" action=(CA) {
             header { h2 { (words.no_ca) } }
             div.body {
                 p { (words.no_ca_how) }
                 @if may_not.is_none() {
-                    (permit(view, typed))
-                    (check("unconstrained", words.unconstrained, words.unconstrained_means, typed.unconstrained))
+                    (permit_field(view, typed))
+                    (checkbox("unconstrained", words.unconstrained, words.unconstrained_means, typed.unconstrained))
                 }
             }
             div.foot { @if let Some(why) = may_not { (why) } @else { button.btn.primary { (words.init) } } }
@@ -118,8 +119,8 @@ fn founding(view: &View, typed: &Typed) -> Markup {
     }
 }
 
-fn roots(view: &View, ca: &Ca) -> Markup {
-    let words = &view.words().certs;
+fn roots_panel(view: &View, ca: &Ca) -> Markup {
+    let words = &view.messages().certs;
     html! {
         section.panel.w7 {
             header { h2 { (words.ca) } }
@@ -128,7 +129,7 @@ fn roots(view: &View, ca: &Ca) -> Markup {
                     @for (root, label) in ca.roots.iter().zip([words.root, words.new_root]) {
                         dt { (label) } dd { b { (root.name) } }
                         dt { "SHA-256" } dd { code { (root.fingerprint) } }
-                        dt { (words.ends) } dd { (moment(view, Some(root.until_ms))) }
+                        dt { (words.ends) } dd { (relative_time(view, Some(root.until_ms))) }
                     }
                     dt { (words.signs_for) }
                     dd { @if ca.permitted.is_empty() { (words.any_name) } @else { code { (ca.permitted.join(", ")) } } }
@@ -140,15 +141,15 @@ fn roots(view: &View, ca: &Ca) -> Markup {
     }
 }
 
-fn rotation(view: &View, ca: &Ca, typed: &Typed) -> Markup {
-    let (words, may_not) = (&view.words().certs, view.may_not(modify("")));
+fn rotation_form(view: &View, ca: &Ca, typed: &CaForm) -> Markup {
+    let (words, may_not) = (&view.messages().certs, view.denied_notice(modify_privilege("")));
     let is_rotating = ca.awaits_finish();
     html! {
         form.panel.w5 method="post" action=(CA) {
             header { h2 { (words.rotation) } }
             div.body {
                 p { (words.rotate_means) }
-                @if may_not.is_none() && !is_rotating && !ca.permitted.is_empty() { (permit(view, typed)) }
+                @if may_not.is_none() && !is_rotating && !ca.permitted.is_empty() { (permit_field(view, typed)) }
             }
             div.foot {
                 @if let Some(why) = may_not { (why) }
@@ -159,8 +160,8 @@ fn rotation(view: &View, ca: &Ca, typed: &Typed) -> Markup {
     }
 }
 
-fn permit(view: &View, typed: &Typed) -> Markup {
-    let words = &view.words().certs;
+fn permit_field(view: &View, typed: &CaForm) -> Markup {
+    let words = &view.messages().certs;
     let input = html! {
         input.mono #permit name="permit" value=(typed.permit) placeholder="lab.example.org, 192.0.2.0/24" spellcheck="false";
     };

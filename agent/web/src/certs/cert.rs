@@ -12,9 +12,12 @@ use peerage_api::certs::{
 use peerage_api::text::url_encoded;
 use serde::Deserialize;
 
-use super::standing::{findings, issuer, moment, names, state, steps, text, why};
-use super::{CERTS, Doubt, TOPIC, below, crumbs, modify, wish};
-use crate::page::{answering, field, wrong};
+use super::status::{
+    findings_panel, issuer, names, reason_paragraph, relative_time, state_badge, steps_list,
+    string_field,
+};
+use super::{CERTS, CertConfirmation, TOPIC, breadcrumbs, edit, item_path, modify_privilege};
+use crate::page::{error_notice, field, with_error_status};
 use crate::view::View;
 
 /// Maximum number of nodes listed. Those that lack the certificate come first.
@@ -22,7 +25,7 @@ const NODES_MAX: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Deed {
+pub(super) enum CertAction {
     Order,
     Renew,
     Revoke,
@@ -32,7 +35,7 @@ pub(super) enum Deed {
 /// The parameters from the query or a form.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Chosen {
+pub(super) struct CertParams {
     /// The node whose instance is selected. Empty selects all.
     on: String,
     reason: RevocationReason,
@@ -41,47 +44,51 @@ pub(super) struct Chosen {
 pub(super) async fn show(
     view: View,
     Path(name): Path<String>,
-    Query(chosen): Query<Chosen>,
+    Query(chosen): Query<CertParams>,
 ) -> Response {
     page(&view, name, &chosen.on, None).await
 }
 
 pub(super) async fn change(
     view: View,
-    Path((cert, deed)): Path<(String, Deed)>,
-    Form(chosen): Form<Chosen>,
+    Path((cert, cert_action)): Path<(String, CertAction)>,
+    Form(chosen): Form<CertParams>,
 ) -> Response {
     let (name, on) = (cert.clone(), Some(chosen.on.clone()).filter(|on| !on.is_empty()));
-    let error = match deed {
-        Deed::Order | Deed::Renew => {
-            view.ask(OrderCert { name, on, renew: deed == Deed::Renew }).await.err()
+    let error = match cert_action {
+        CertAction::Order | CertAction::Renew => {
+            view.call(OrderCert { name, on, renew: cert_action == CertAction::Renew }).await.err()
         }
-        Deed::Revoke => view.ask(RevokeCert { name, on, reason: chosen.reason }).await.err(),
-        Deed::Remove => view.ask(RemoveCert { name }).await.err(),
+        CertAction::Revoke => view.call(RevokeCert { name, on, reason: chosen.reason }).await.err(),
+        CertAction::Remove => view.call(RemoveCert { name }).await.err(),
     };
     match error {
         Some(error) => page(&view, cert, &chosen.on, Some(&error)).await,
-        None if deed == Deed::Remove => Redirect::to(CERTS).into_response(),
-        None => Redirect::to(&below(CERTS, &cert)).into_response(),
+        None if cert_action == CertAction::Remove => Redirect::to(CERTS).into_response(),
+        None => Redirect::to(&item_path(CERTS, &cert)).into_response(),
     }
 }
 
-pub(super) async fn ask(view: View, Path((name, deed)): Path<(String, Deed)>) -> Response {
-    let cert = match view.ask(GetCert { name }).await {
+pub(super) async fn confirm_page(
+    view: View,
+    Path((name, cert_action)): Path<(String, CertAction)>,
+) -> Response {
+    let cert = match view.call(GetCert { name }).await {
         Ok(cert) => cert,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let (words, back) = (&view.words().certs, &below(CERTS, &cert.name));
-    let (title, means) = match deed {
-        Deed::Order | Deed::Renew => return Redirect::to(back).into_response(),
-        Deed::Revoke => (words.revoke_named, revoking(&view, &cert)),
-        Deed::Remove => (words.remove_named, html! { p { (words.remove_means) } }),
+    let (words, back) = (&view.messages().certs, &item_path(CERTS, &cert.name));
+    let (title, means) = match cert_action {
+        CertAction::Order | CertAction::Renew => return Redirect::to(back).into_response(),
+        CertAction::Revoke => (words.revoke_named, revoke_fields(&view, &cert)),
+        CertAction::Remove => (words.remove_named, html! { p { (words.remove_means) } }),
     };
-    Doubt { title: title(&cert.name), means, action: &view.here, back }.page(&view)
+    CertConfirmation { title: title(&cert.name), explanation: means, action: &view.here, back }
+        .page(&view)
 }
 
-fn revoking(view: &View, cert: &Cert) -> Markup {
-    let words = &view.words().certs;
+fn revoke_fields(view: &View, cert: &Cert) -> Markup {
+    let words = &view.messages().certs;
     let mut nodes: Vec<_> = cert.instances.iter().filter_map(|one| one.node.as_ref()).collect();
     nodes.sort();
     html! {
@@ -101,51 +108,52 @@ fn revoking(view: &View, cert: &Cert) -> Markup {
 }
 
 async fn page(view: &View, name: String, on: &str, error: Option<&ApiError>) -> Response {
-    let cert = match view.ask(GetCert { name }).await {
+    let cert = match view.call(GetCert { name }).await {
         Ok(cert) => cert,
-        Err(missing) => return view.failed(error.unwrap_or(&missing)),
+        Err(missing) => return view.error_page(error.unwrap_or(&missing)),
     };
     let chosen = cert.instances.iter().find(|instance| instance.node.as_deref() == Some(on));
-    let (shown, may_not) = (chosen.or(cert.instances.first()), view.may_not(modify(&cert.name)));
-    let is_told_at_step =
+    let (shown, may_not) =
+        (chosen.or(cert.instances.first()), view.denied_notice(modify_privilege(&cert.name)));
+    let is_shown_at_step =
         shown.is_some_and(|one| one.why == cert.why && one.step < Some(Step::Deployed));
     let content = html! {
-        (crumbs(view))
+        (breadcrumbs(view))
         header.head {
             div {
                 h1.break { (cert.name) }
-                ul.facts { li { (state(view, cert.state)) } li { (issuer(view, &cert)) } li.break { (names(&cert)) } }
+                ul.facts { li { (state_badge(view, cert.state)) } li { (issuer(view, &cert)) } li.break { (names(&cert)) } }
             }
-            @if may_not.is_none() { (acts(view, &cert)) }
+            @if may_not.is_none() { (action_buttons(view, &cert)) }
         }
         div.stack {
             @if let Some(error) = error {
-                (wrong(error))
-            } @else if cert.why.is_some() && !is_told_at_step {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div { (why(cert.why.as_deref())) } }
+                (error_notice(error))
+            } @else if cert.why.is_some() && !is_shown_at_step {
+                div.notice.warned { i.g.warn aria-hidden="true" {} div { (reason_paragraph(cert.why.as_deref())) } }
             }
             @if let Some(instance) = shown {
-                div.grid.even { (order(view, &cert, instance)) (leaf(view, &cert, instance)) }
-                @if !instance.findings.is_empty() { (findings(view, &instance.findings)) }
-                (nodes(view, &cert))
+                div.grid.even { (order_panel(view, &cert, instance)) (leaf_panel(view, &cert, instance)) }
+                @if !instance.findings.is_empty() { (findings_panel(view, &instance.findings)) }
+                (nodes_panel(view, &cert))
             }
             @if let Some(why) = may_not { (why) }
         }
     };
-    answering(error, view.framed(&cert.name, TOPIC, None, &content))
+    with_error_status(error, view.page_with_sidebar(&cert.name, TOPIC, None, &content))
 }
 
-fn acts(view: &View, cert: &Cert) -> Markup {
-    let (words, path) = (&view.words().certs, below(CERTS, &cert.name));
+fn action_buttons(view: &View, cert: &Cert) -> Markup {
+    let (words, path) = (&view.messages().certs, item_path(CERTS, &cert.name));
     html! {
         div.acts {
             @if cert.state <= CertState::Waiting {
                 form #order method="post" action={ (path) "/order" } { button.btn.primary { (words.order) } }
-            } @else if cert.state == CertState::Valid && text(cert, "type") != Some("manual") {
+            } @else if cert.state == CertState::Valid && string_field(cert, "type") != Some("manual") {
                 form #renew method="post" action={ (path) "/renew" } { button.btn { (words.renew) } }
             }
-            a.btn href={ (wish::PATH) "?name=" (url_encoded(&cert.name, false)) } { (words.edit) }
-            @if cert.until_ms.is_some() && text(cert, "type") == Some("acme") {
+            a.btn href={ (edit::PATH) "?name=" (url_encoded(&cert.name, false)) } { (words.edit) }
+            @if cert.until_ms.is_some() && string_field(cert, "type") == Some("acme") {
                 a.btn.danger href={ (path) "/revoke" } { (words.revoke) }
             }
             a.btn.danger href={ (path) "/remove" } { (words.remove) }
@@ -153,22 +161,22 @@ fn acts(view: &View, cert: &Cert) -> Markup {
     }
 }
 
-fn order(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
-    let words = &view.words().certs;
+fn order_panel(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let words = &view.messages().certs;
     html! {
         section.panel.w7 {
             header {
                 h2 { (words.steps) @if let Some(node) = &instance.node { " · " (node) } }
                 @if let Some(holder) = &instance.holder { span.age { ((words.orders)(holder)) } }
             }
-            (steps(view, cert, instance))
+            (steps_list(view, cert, instance))
             div.foot { p.why { (if instance.node.is_some() { words.own_key } else { words.taken_over }) } }
         }
     }
 }
 
-fn leaf(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
-    let words = &view.words().certs;
+fn leaf_panel(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let words = &view.messages().certs;
     html! {
         section.panel.w5 {
             header { h2 { (words.cert) } }
@@ -178,24 +186,24 @@ fn leaf(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
                         dt { (words.names) } dd { (leaf.names.join(", ")) }
                         dt { (words.issuer) } dd { (leaf.issuer) }
                         dt { (words.serial) } dd { code #serial data-mark { (leaf.serial) } }
-                        dt { (words.ends) } dd { (moment(view, Some(leaf.until_ms))) }
+                        dt { (words.ends) } dd { (relative_time(view, Some(leaf.until_ms))) }
                     } @else {
                         dt { (words.state) } dd { (words.not_issued) }
                     }
                     @if instance.next_ms.is_some() {
                         dt { (words.next_order) }
-                        dd { (moment(view, instance.next_ms)) @if instance.has_window { " " span.tag { (words.window) } } }
+                        dd { (relative_time(view, instance.next_ms)) @if instance.has_window { " " span.tag { (words.window) } } }
                     }
                     @if instance.failures > 0 { dt { (words.failures) } dd { (instance.failures) } }
-                    @if let Some(folder) = text(cert, "folder") { dt { (words.files) } dd { code { (folder) "/current" } } }
+                    @if let Some(folder) = string_field(cert, "folder") { dt { (words.files) } dd { code { (folder) "/current" } } }
                 }
             }
         }
     }
 }
 
-fn nodes(view: &View, cert: &Cert) -> Markup {
-    let words = &view.words().certs;
+fn nodes_panel(view: &View, cert: &Cert) -> Markup {
+    let words = &view.messages().certs;
     let rows =
         cert.instances.iter().flat_map(|one| one.deployments.iter().map(move |on| (one, on)));
     let mut rows: Vec<_> = rows.collect();
@@ -210,17 +218,17 @@ fn nodes(view: &View, cert: &Cert) -> Markup {
                         @let is_own = instance.node.is_some();
                         tr data-key=(on.node) {
                             td.lead-c {
-                                @if is_own { a href={ (below(CERTS, &cert.name)) "?on=" (on.node) } { b { (on.node) } } }
+                                @if is_own { a href={ (item_path(CERTS, &cert.name)) "?on=" (on.node) } { b { (on.node) } } }
                                 @else { b { (on.node) } }
                             }
                             td {
                                 @if on.done && !is_own { span.s.pass { (words.deployed) } }
-                                @else { (state(view, instance.state)) }
+                                @else { (state_badge(view, instance.state)) }
                             }
                             td data-th=(words.serial) { code.break { (on.serial.as_deref().unwrap_or_default()) } }
                         }
                         @if on.fault.is_some() {
-                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (why(on.fault.as_deref())) } }
+                            tr.note data-key={ (on.node) "/note" } { td colspan="3" { (reason_paragraph(on.fault.as_deref())) } }
                         }
                     }
                 }

@@ -5,21 +5,22 @@ use maud::{Markup, html};
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::settings::{Section, TYPE, is_secret};
-use peerage_server::api::Answer;
+use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
-use crate::document::{Row, known, offered, sent, wanted};
+use crate::document::{Row, changed_fields, field_input, parse_rows, rows_with_schema};
 use crate::page::field;
-use crate::section::{Offer, said, text_of_field};
+use crate::section::{FormSchema, format_field, localized_help};
 use crate::view::View;
 
 /// Fields that are always visible, in addition to required and set ones. The rest are collapsed.
-const USUAL: [&str; 8] = ["names", "shape", "nodes", "folder", "reload", "web", "listen", "data"];
+const COMMON_FIELDS: [&str; 8] =
+    ["names", "shape", "nodes", "folder", "reload", "web", "listen", "data"];
 
 /// The query of a form page: the name to edit, or the type to add.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Subject {
+pub(super) struct CertEditQuery {
     pub(super) name: Option<String>,
     #[serde(rename = "type")]
     pub(super) kind: Option<String>,
@@ -43,14 +44,14 @@ impl Draft {
     pub(super) fn stored(root: &'static str, name: &str, fields: &Fields) -> Self {
         let path = format!("{root}{name}");
         let rows =
-            fields.iter().map(|(field, value)| Row::of(field, &text_of_field(&path, field, value)));
+            fields.iter().map(|(field, value)| Row::of(field, &format_field(&path, field, value)));
         let kind = fields.get(TYPE).and_then(|kind| kind.as_str()).unwrap_or_default().to_owned();
         Self { root, name: name.to_owned(), kind, is_new: false, rows: rows.collect() }
     }
 
     /// Parses a submitted form. Also returns the value of the button that was pressed.
-    pub(super) fn sent(root: &'static str, form: Vec<(String, String)>) -> (Self, String) {
-        let (rows, others) = sent(form);
+    pub(super) fn from_form(root: &'static str, form: Vec<(String, String)>) -> (Self, String) {
+        let (rows, others) = parse_rows(form);
         let text = |name: &str| others.get(name).map_or("", |text| text.trim()).to_owned();
         let is_new = others.contains_key("new");
         (Self { root, name: text("name"), kind: text(TYPE), is_new, rows }, text("button"))
@@ -62,13 +63,13 @@ impl Draft {
     }
 
     /// Returns the fields to set and to unset. Fails if a new document's name is taken.
-    pub(super) fn changes(&self, exists: bool) -> Answer<(Fields, Vec<String>)> {
+    pub(super) fn changes(&self, exists: bool) -> ApiResult<(Fields, Vec<String>)> {
         if self.is_new && exists {
             let error =
                 ApiError::new(ErrorCode::Refused, format!("the name {} is taken", self.name));
             return Err(error.hint("choose another name"));
         }
-        let (mut set, unset) = wanted(&self.path(), &self.rows)?;
+        let (mut set, unset) = changed_fields(&self.path(), &self.rows)?;
         if self.is_new {
             set.insert(TYPE.to_owned(), self.kind.as_str().into());
         }
@@ -83,25 +84,26 @@ impl Draft {
         choices: &[(&str, Vec<String>)],
         foot: &Markup,
     ) -> Markup {
-        let (words, path) = (&view.words().certs, self.path());
-        let (Some(section), Some(offer)) = (Section::of(&path), Offer::of(&path, Some(&self.kind)))
+        let (words, path) = (&view.messages().certs, self.path());
+        let (Some(section), Some(offer)) =
+            (Section::of(&path), FormSchema::of(&path, Some(&self.kind)))
         else {
             return Markup::default();
         };
-        let rows = offered(&self.rows, &offer).into_iter().filter(|row| row.field != TYPE);
+        let rows = rows_with_schema(&self.rows, &offer).into_iter().filter(|row| row.field != TYPE);
         let (usual, rare): (Vec<_>, Vec<_>) = rows.partition(|row| {
             offer.requires(&row.field)
-                || USUAL.contains(&row.field.as_str())
+                || COMMON_FIELDS.contains(&row.field.as_str())
                 || !row.value.is_empty()
         });
-        let of_settings = &view.words().settings;
+        let of_settings = &view.messages().settings;
         let secret = if self.is_new { of_settings.secret_new } else { of_settings.secret_set };
         let control = |row: &Row| {
             let names =
                 choices.iter().find(|(field, names)| *field == row.field && !names.is_empty());
             match names {
-                Some((_, names)) => choice(row, names),
-                None => known(
+                Some((_, names)) => select_field(row, names),
+                None => field_input(
                     view,
                     row,
                     row.before(),
@@ -116,13 +118,13 @@ impl Draft {
                 nav.sub aria-label=(words.kind) {
                     // Manual certificates can only be imported.
                     @for one in section.types.iter().filter(|one| one.name != "manual") {
-                        a href={ (action) "?type=" (one.name) } title=(said(one.help, view.language))
+                        a href={ (action) "?type=" (one.name) } title=(localized_help(one.help, view.language))
                             aria-current=[(one.name == self.kind).then_some("page")] { (one.name) }
                     }
                 }
             }
             form.panel #draft method="post" action=(action) {
-                @if let Some(one) = section.of_type(&self.kind) { header { h2 { (said(one.help, view.language)) } } }
+                @if let Some(one) = section.of_type(&self.kind) { header { h2 { (localized_help(one.help, view.language)) } } }
                 div.body.fields.two {
                     (field("name", words.name, words.name_help, &html! {
                         input #name name="name" value=(self.name) required readonly[!self.is_new] autocomplete="off";
@@ -133,7 +135,7 @@ impl Draft {
                     summary.foot { (words.more_fields) }
                     div.body.fields.two { @for row in &rare { (control(row)) } }
                 }
-                div.foot { (self.marks()) (foot) }
+                div.foot { (self.hidden_inputs()) (foot) }
             }
         }
     }
@@ -150,13 +152,13 @@ impl Draft {
                     }
                 }
             }
-            (self.marks())
+            (self.hidden_inputs())
             input type="hidden" name="name" value=(self.name);
-            @for row in &self.rows { (row_marks(row)) input type="hidden" name="value" value=(row.value); }
+            @for row in &self.rows { (hidden_row_inputs(row)) input type="hidden" name="value" value=(row.value); }
         }
     }
 
-    fn marks(&self) -> Markup {
+    fn hidden_inputs(&self) -> Markup {
         html! {
             input type="hidden" name=(TYPE) value=(self.kind);
             @if self.is_new { input type="hidden" name="new" value="true"; }
@@ -164,19 +166,19 @@ impl Draft {
     }
 }
 
-fn row_marks(row: &Row) -> Markup {
+fn hidden_row_inputs(row: &Row) -> Markup {
     html! {
         input type="hidden" name="field" value=(row.field);
         input type="hidden" name="was" value=(row.before());
     }
 }
 
-fn choice(row: &Row, names: &[String]) -> Markup {
+fn select_field(row: &Row, names: &[String]) -> Markup {
     let id = format!("field-{}", row.field);
     html! {
         div.field data-key=(id) data-whole {
             label for=(id) { code { (row.field) } }
-            (row_marks(row))
+            (hidden_row_inputs(row))
             select id=(id) name="value" { @for name in names { option selected[*name == row.value] { (name) } } }
         }
     }

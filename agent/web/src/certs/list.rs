@@ -8,11 +8,14 @@ use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
-use super::standing::{issuer, look, moment, names, state, text, why};
-use super::{CA, CERTS, below, ca, tab, wish};
+use super::status::{
+    issuer, names, reason_paragraph, relative_time, state_badge, state_class_and_label,
+    string_field,
+};
+use super::{CA, CERTS, ca, edit, item_path, tab_page};
 use crate::filter::Filter;
-use crate::page::coded;
-use crate::value::cut;
+use crate::page::with_inline_code;
+use crate::value::truncate;
 use crate::view::View;
 
 /// The keys that the filter supports.
@@ -28,7 +31,7 @@ const NAMES_CHARS_MAX: usize = 80;
 /// The query parameters of the list.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Wanted {
+pub(super) struct CertListQuery {
     /// The filter.
     q: String,
     /// The zero-based page number.
@@ -36,17 +39,17 @@ pub(super) struct Wanted {
 }
 
 /// The certificates that need attention or expire soon.
-pub(crate) struct Inbox {
+pub(crate) struct CertAlerts {
     pub(crate) count: usize,
     /// The rendered `<li>` items for the health list.
     pub(crate) items: Markup,
 }
 
-impl Inbox {
+impl CertAlerts {
     pub(crate) async fn of(view: &View, certs: &[Cert]) -> Self {
-        let task = view.ask(GetCa {}).await.ok().and_then(|ca| ca::task(view, &ca));
-        let (words, look_at) = (&view.words().certs, view.words().summary.look_at);
-        let is_urgent = |cert: &&Cert| cert.state.needs_person() || cert.ends_soon;
+        let task = view.call(GetCa {}).await.ok().and_then(|ca| ca::pending_task(view, &ca));
+        let (words, look_at) = (&view.messages().certs, view.messages().summary.look_at);
+        let is_urgent = |cert: &&Cert| cert.state.needs_attention() || cert.ends_soon;
         let mut urgent: Vec<_> = certs.iter().filter(is_urgent).collect();
         urgent.sort_by_key(|cert| cert.state);
         let items = html! {
@@ -54,18 +57,18 @@ impl Inbox {
                 li { (task) div.acts { a.btn.s-btn href=(CA) { (words.ca) } } }
             }
             @for cert in urgent.iter().take(INBOX_ROWS) {
-                @let (class, word) = match cert.state.needs_person() {
-                    true => look(view, cert.state),
+                @let (class, word) = match cert.state.needs_attention() {
+                    true => state_class_and_label(view, cert.state),
                     false => ("due", words.ends_soon),
                 };
                 li data-key={ "cert-" (cert.name) } {
                     i.g.(class) aria-hidden="true" {}
                     div {
                         p.say { ((words.cert_is)(&cert.name, word)) }
-                        @if cert.until_ms.is_some() { p { (words.ends) " " (moment(view, cert.until_ms)) } }
-                        (why(cert.why.as_deref()))
+                        @if cert.until_ms.is_some() { p { (words.ends) " " (relative_time(view, cert.until_ms)) } }
+                        (reason_paragraph(cert.why.as_deref()))
                     }
-                    div.acts { a.btn.s-btn href=(below(CERTS, &cert.name)) { (look_at(&cert.name)) } }
+                    div.acts { a.btn.s-btn href=(item_path(CERTS, &cert.name)) { (look_at(&cert.name)) } }
                 }
             }
             @if urgent.len() > INBOX_ROWS {
@@ -80,49 +83,49 @@ impl Inbox {
     }
 }
 
-pub(super) async fn show(view: View, Query(wanted): Query<Wanted>) -> Response {
-    let (certs, words) = (view.listed(ListCerts {}).await, &view.words().certs);
-    let inbox = Inbox::of(&view, &certs).await;
-    let may_not = view.may_not(Verb::modify(Area::Cert).on(Resource::Anywhere));
+pub(super) async fn show(view: View, Query(query): Query<CertListQuery>) -> Response {
+    let (certs, words) = (view.visible_items(ListCerts {}).await, &view.messages().certs);
+    let inbox = CertAlerts::of(&view, &certs).await;
+    let may_not = view.denied_notice(Verb::modify(Area::Cert).on(Resource::Anywhere));
     let add =
-        html! { @if may_not.is_none() { a.btn.primary href=(wish::PATH) { (words.add_cert) } } };
+        html! { @if may_not.is_none() { a.btn.primary href=(edit::PATH) { (words.add_cert) } } };
     let content = html! {
         @if inbox.count > 0 {
             section.panel #inbox {
-                header { h2 { (view.words().summary.needs_you) } span.n.bad { (inbox.count) } }
+                header { h2 { (view.messages().summary.needs_you) } span.n.bad { (inbox.count) } }
                 ul.todo { (inbox.items) }
             }
         }
         section.panel #all {
             @if certs.is_empty() {
-                div.nil { h2 { (words.no_certs) } p { (coded(words.no_certs_how)) } (add) }
+                div.nil { h2 { (words.no_certs) } p { (with_inline_code(words.no_certs_how)) } (add) }
             } @else {
-                (paged(&view, &certs, &wanted, &add))
+                (paginated_table(&view, &certs, &query, &add))
             }
             @if let Some(why) = may_not { div.foot { (why) } }
         }
     };
-    tab(&view, CERTS, None, &content).await
+    tab_page(&view, CERTS, None, &content).await
 }
 
-fn paged(view: &View, certs: &[Cert], wanted: &Wanted, add: &Markup) -> Markup {
-    let (words, of_lists) = (&view.words().certs, &view.words().nodes);
-    let filter = Filter::read(&wanted.q, &KEYS);
-    let fitting: Vec<_> = certs.iter().filter(|cert| fits(&filter, cert)).collect();
-    let last = fitting.len().saturating_sub(1) / PAGE_ROWS;
-    let page = wanted.page.min(last);
-    let link = |page: usize| format!("{CERTS}?q={}&page={page}", url_encoded(&wanted.q, false));
+fn paginated_table(view: &View, certs: &[Cert], query: &CertListQuery, add: &Markup) -> Markup {
+    let (words, of_lists) = (&view.messages().certs, &view.messages().nodes);
+    let filter = Filter::parse(&query.q, &KEYS);
+    let matching: Vec<_> = certs.iter().filter(|cert| matches_filter(&filter, cert)).collect();
+    let last = matching.len().saturating_sub(1) / PAGE_ROWS;
+    let page = query.page.min(last);
+    let link = |page: usize| format!("{CERTS}?q={}&page={page}", url_encoded(&query.q, false));
     html! {
         form.tools role="search" {
             div.query {
-                input type="search" name="q" value=(wanted.q) placeholder="example.org state:failing"
+                input type="search" name="q" value=(query.q) placeholder="example.org state:failing"
                     aria-label=(words.filter) spellcheck="false";
             }
             button.btn { (of_lists.apply) }
-            span role="status" { ((of_lists.matching)(fitting.len(), certs.len())) }
+            span role="status" { ((of_lists.matching)(matching.len(), certs.len())) }
             span.push { (add) }
         }
-        @if let Some(rows) = fitting.chunks(PAGE_ROWS).nth(page) {
+        @if let Some(rows) = matching.chunks(PAGE_ROWS).nth(page) {
             table.cards.rows {
                 thead {
                     tr {
@@ -145,30 +148,30 @@ fn paged(view: &View, certs: &[Cert], wanted: &Wanted, add: &Markup) -> Markup {
     }
 }
 
-fn fits(filter: &Filter<'_>, cert: &Cert) -> bool {
+fn matches_filter(filter: &Filter<'_>, cert: &Cert) -> bool {
     let all = || format!("{} {}", cert.name, names(cert));
-    filter.fits(all, |key| match key {
+    filter.matches(all, |key| match key {
         "state" => format!("{:?}", cert.state),
-        field => text(cert, field).unwrap_or_default().to_owned(),
+        field => string_field(cert, field).unwrap_or_default().to_owned(),
     })
 }
 
 fn row(view: &View, cert: &Cert) -> Markup {
-    let words = &view.words().certs;
+    let words = &view.messages().certs;
     html! {
         tr data-key=(cert.name) {
             td.lead-c.break {
-                a href=(below(CERTS, &cert.name)) { b { (cert.name) } } " "
-                span.soft { (cut(&names(cert), NAMES_CHARS_MAX)) }
+                a href=(item_path(CERTS, &cert.name)) { b { (cert.name) } } " "
+                span.soft { (truncate(&names(cert), NAMES_CHARS_MAX)) }
             }
-            td { (state(view, cert.state)) }
-            td data-th=(words.ends) { (moment(view, cert.until_ms)) }
-            td data-th=(words.next_order) { (moment(view, cert.instances.first().and_then(|worst| worst.next_ms))) }
+            td { (state_badge(view, cert.state)) }
+            td data-th=(words.ends) { (relative_time(view, cert.until_ms)) }
+            td data-th=(words.next_order) { (relative_time(view, cert.instances.first().and_then(|worst| worst.next_ms))) }
             td data-th=(words.served_by) { ((words.of_nodes)(cert.deployed, cert.nodes)) }
             td data-th=(words.issuer) { (issuer(view, cert)) }
         }
         @if cert.why.is_some() {
-            tr.note data-key={ (cert.name) "/note" } { td colspan="6" { (why(cert.why.as_deref())) } }
+            tr.note data-key={ (cert.name) "/note" } { td colspan="6" { (reason_paragraph(cert.why.as_deref())) } }
         }
     }
 }

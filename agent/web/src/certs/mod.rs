@@ -4,10 +4,10 @@ mod accounts;
 mod ca;
 mod cert;
 mod draft;
+mod edit;
 mod list;
 mod plugins;
-mod standing;
-mod wish;
+mod status;
 
 use axum::Router;
 use axum::response::Response;
@@ -17,11 +17,11 @@ use peerage_api::ApiError;
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Area, Resource, Right, Verb};
 
-pub(super) use self::list::Inbox;
+pub(super) use self::list::CertAlerts;
 use peerage_server::api::Agent;
 
 use super::datacenter::Tab;
-use super::page::{answering, wrong};
+use super::page::{error_notice, with_error_status};
 use super::view::View;
 
 /// The topic of the guide that explains these pages.
@@ -35,39 +35,42 @@ const PLUGINS: &str = "/acme/plugins";
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
         .route(CERTS, get(list::show))
-        .route(wish::PATH, get(wish::show).post(wish::save))
+        .route(edit::PATH, get(edit::show).post(edit::save))
         .route("/certs/{name}", get(cert::show))
-        .route("/certs/{name}/{deed}", get(cert::ask).post(cert::change))
+        .route("/certs/{name}/{deed}", get(cert::confirm_page).post(cert::change))
         .route(ACCOUNTS, get(accounts::show).post(accounts::add))
-        .route("/acme/accounts/{name}/{deed}", get(accounts::ask).post(accounts::change))
+        .route("/acme/accounts/{name}/{deed}", get(accounts::confirm_page).post(accounts::change))
         .route(PLUGINS, get(plugins::show))
         .route(plugins::FORM, get(plugins::edit).post(plugins::save))
         .route("/acme/plugins/{name}/test", post(plugins::test).get(plugins::show))
-        .route("/acme/plugins/{name}/remove", get(plugins::ask).post(plugins::remove))
+        .route(
+            "/acme/plugins/{name}/remove",
+            get(plugins::confirm_removal_page).post(plugins::remove),
+        )
         .route(CA, get(ca::show).post(ca::change))
-        .route(ca::FINISH, get(ca::ask))
+        .route(ca::FINISH, get(ca::confirm_finish_page))
         .route(ca::ROOTS, get(ca::download))
 }
 
 /// Returns the privilege to modify a certificate. The empty name also covers accounts, plugins and
 /// the CA.
-fn modify(name: &str) -> Right<'_> {
+fn modify_privilege(name: &str) -> Right<'_> {
     Verb::modify(Area::Cert).on(Resource::Cert(name))
 }
 
 /// Returns the URL path of the item `name` below the path `list`.
-fn below(list: &str, name: &str) -> String {
+fn item_path(list: &str, name: &str) -> String {
     format!("{list}/{}", url_encoded(name, false))
 }
 
 /// Splits a multi-value field at commas and whitespace.
-fn values(text: &str) -> Vec<String> {
+fn split_values(text: &str) -> Vec<String> {
     text.replace(',', " ").split_whitespace().map(str::to_owned).collect()
 }
 
 /// Renders one of the four pages of the Certificates tab.
-async fn tab(view: &View, here: &str, error: Option<&ApiError>, content: &Markup) -> Response {
-    let words = &view.words().certs;
+async fn tab_page(view: &View, here: &str, error: Option<&ApiError>, content: &Markup) -> Response {
+    let words = &view.messages().certs;
     let pages = [
         (CERTS, words.certs),
         (ACCOUNTS, words.accounts),
@@ -75,54 +78,54 @@ async fn tab(view: &View, here: &str, error: Option<&ApiError>, content: &Markup
         (CA, words.ca),
     ];
     let content = html! {
-        @if view.why_not(Verb::audit(Area::Cert).on(Resource::Cert(""))).is_none() {
+        @if view.denial_reason(Verb::audit(Area::Cert).on(Resource::Cert(""))).is_none() {
             nav.sub aria-label=(words.certs) {
                 @for (path, name) in pages {
                     a href=(path) aria-current=[(path == here).then_some("page")] { (name) }
                 }
             }
         }
-        div.stack { @if let Some(error) = error { (wrong(error)) } (content) }
+        div.stack { @if let Some(error) = error { (error_notice(error)) } (content) }
     };
     let facts = html! { li { (words.set_once) } };
-    answering(error, view.tab(Tab::Certs, &facts, &content).await)
+    with_error_status(error, view.tab_page(Tab::Certs, &facts, &content).await)
 }
 
-fn crumbs(view: &View) -> Markup {
-    html! { p.crumb { a href="/" { (view.datacenter()) } a href=(CERTS) { (view.words().certs.certs) } } }
+fn breadcrumbs(view: &View) -> Markup {
+    html! { p.crumb { a href="/" { (view.datacenter()) } a href=(CERTS) { (view.messages().certs.certs) } } }
 }
 
 /// Renders a page that contains a single form.
-fn sheet(view: &View, title: &str, error: Option<&ApiError>, form: &Markup) -> Response {
+fn form_page(view: &View, title: &str, error: Option<&ApiError>, form: &Markup) -> Response {
     let content = html! {
-        (crumbs(view))
+        (breadcrumbs(view))
         header.head { h1.break { (title) } }
-        div.stack.page-narrow { @if let Some(error) = error { (wrong(error)) } (form) }
+        div.stack.page-narrow { @if let Some(error) = error { (error_notice(error)) } (form) }
     };
-    answering(error, view.framed(title, TOPIC, None, &content))
+    with_error_status(error, view.page_with_sidebar(title, TOPIC, None, &content))
 }
 
 /// A confirmation page for an irreversible action.
-struct Doubt<'d> {
+struct CertConfirmation<'d> {
     title: String,
-    means: Markup,
+    explanation: Markup,
     /// The URL that the form posts to.
     action: &'d str,
     /// The URL of the Cancel button.
     back: &'d str,
 }
 
-impl Doubt<'_> {
+impl CertConfirmation<'_> {
     fn page(&self, view: &View) -> Response {
         let form = html! {
             form.panel method="post" action=(self.action) {
-                div.body { (self.means) }
+                div.body { (self.explanation) }
                 div.foot {
                     button.btn.danger.primary { (self.title) }
-                    a.btn href=(self.back) { (view.words().shell.cancel) }
+                    a.btn href=(self.back) { (view.messages().shell.cancel) }
                 }
             }
         };
-        sheet(view, &self.title, None, &form)
+        form_page(view, &self.title, None, &form)
     }
 }

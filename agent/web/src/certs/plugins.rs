@@ -8,11 +8,11 @@ use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::certs::PLUGINS as ROOT;
 
-use super::draft::{Draft, Subject};
-use super::standing::findings;
-use super::{CERTS, Doubt, PLUGINS, below, modify, sheet, tab};
-use crate::page::amiss;
-use crate::value::text_of;
+use super::draft::{CertEditQuery, Draft};
+use super::status::findings_panel;
+use super::{CERTS, CertConfirmation, PLUGINS, form_page, item_path, modify_privilege, tab_page};
+use crate::page::validation_notice;
+use crate::value::format_value;
 use crate::view::View;
 
 pub(super) const FORM: &str = "/acme/edit-plugin";
@@ -26,28 +26,29 @@ pub(super) async fn test(
     Path(name): Path<String>,
     Form(sent): Form<TestPlugin>,
 ) -> Response {
-    let (words, domain) = (&view.words().certs, sent.domain.trim());
-    let test = view.ask(TestPlugin { name: name.clone(), domain: domain.to_owned() }).await;
+    let (words, domain) = (&view.messages().certs, sent.domain.trim());
+    let test = view.call(TestPlugin { name: name.clone(), domain: domain.to_owned() }).await;
     let result = html! {
         @if let Ok(test) = &test {
             @if test.passed {
                 div.notice.good role="status" { i.g.pass aria-hidden="true" {} div { p { ((words.proves)(&name, domain)) } } }
             } @else {
-                (amiss(&(words.proves_not)(&name, domain)))
+                (validation_notice(&(words.proves_not)(&name, domain)))
             }
-            (findings(&view, &test.findings))
+            (findings_panel(&view, &test.findings))
         }
     };
     page(&view, test.as_ref().err(), &result).await
 }
 
-pub(super) async fn edit(view: View, Query(subject): Query<Subject>) -> Response {
+pub(super) async fn edit(view: View, Query(subject): Query<CertEditQuery>) -> Response {
     let draft = match subject.name {
         None => Draft::blank(ROOT, subject.kind.as_deref().unwrap_or("standalone")),
-        Some(name) => match named(&view, &name).await {
+        Some(name) => match find_plugin(&view, &name).await {
             Some(plugin) => Draft::stored(ROOT, &name, &plugin.fields),
             None => {
-                return view.failed(&ApiError::new(ErrorCode::NotFound, "there is no such plugin"));
+                return view
+                    .error_page(&ApiError::new(ErrorCode::NotFound, "there is no such plugin"));
             }
         },
     };
@@ -55,10 +56,10 @@ pub(super) async fn edit(view: View, Query(subject): Query<Subject>) -> Response
 }
 
 pub(super) async fn save(view: View, Form(sent): Form<Vec<(String, String)>>) -> Response {
-    let (draft, _) = Draft::sent(ROOT, sent);
+    let (draft, _) = Draft::from_form(ROOT, sent);
     let saved = async {
-        let (fields, unset) = draft.changes(named(&view, &draft.name).await.is_some())?;
-        view.ask(SetPlugin { name: draft.name.clone(), fields, unset }).await
+        let (fields, unset) = draft.changes(find_plugin(&view, &draft.name).await.is_some())?;
+        view.call(SetPlugin { name: draft.name.clone(), fields, unset }).await
     };
     match saved.await {
         Ok(_) => Redirect::to(PLUGINS).into_response(),
@@ -66,34 +67,34 @@ pub(super) async fn save(view: View, Form(sent): Form<Vec<(String, String)>>) ->
     }
 }
 
-pub(super) async fn ask(view: View, Path(name): Path<String>) -> Response {
-    let words = &view.words().certs;
+pub(super) async fn confirm_removal_page(view: View, Path(name): Path<String>) -> Response {
+    let words = &view.messages().certs;
     let (title, means) = ((words.remove_named)(&name), html! { p { (words.remove_plugin_means) } });
-    Doubt { title, means, action: &view.here, back: PLUGINS }.page(&view)
+    CertConfirmation { title, explanation: means, action: &view.here, back: PLUGINS }.page(&view)
 }
 
 pub(super) async fn remove(view: View, Path(name): Path<String>) -> Response {
-    match view.ask(RemovePlugin { name }).await {
+    match view.call(RemovePlugin { name }).await {
         Ok(_) => Redirect::to(PLUGINS).into_response(),
         Err(error) => page(&view, Some(&error), &Markup::default()).await,
     }
 }
 
-async fn named(view: &View, name: &str) -> Option<AcmePlugin> {
-    view.listed(ListPlugins {}).await.into_iter().find(|plugin| plugin.name == name)
+async fn find_plugin(view: &View, name: &str) -> Option<AcmePlugin> {
+    view.visible_items(ListPlugins {}).await.into_iter().find(|plugin| plugin.name == name)
 }
 
 fn form(view: &View, draft: &Draft, error: Option<&ApiError>) -> Response {
-    let words = &view.words().certs;
-    let foot = html! { button.btn.primary { (words.save) } a.btn href=(PLUGINS) { (view.words().shell.cancel) } };
+    let words = &view.messages().certs;
+    let foot = html! { button.btn.primary { (words.save) } a.btn href=(PLUGINS) { (view.messages().shell.cancel) } };
     let title = if draft.is_new { words.add_plugin } else { &draft.name };
-    sheet(view, title, error, &draft.form(view, FORM, &[], &foot))
+    form_page(view, title, error, &draft.form(view, FORM, &[], &foot))
 }
 
 async fn page(view: &View, error: Option<&ApiError>, result: &Markup) -> Response {
-    let (plugins, words) = (view.listed(ListPlugins {}).await, &view.words().certs);
+    let (plugins, words) = (view.visible_items(ListPlugins {}).await, &view.messages().certs);
     let add = view
-        .may_not(modify(""))
+        .denied_notice(modify_privilege(""))
         .unwrap_or_else(|| html! { a.btn.primary href=(FORM) { (words.add_plugin) } });
     let content = html! {
         (result)
@@ -104,11 +105,11 @@ async fn page(view: &View, error: Option<&ApiError>, result: &Markup) -> Respons
             div.acts { (add) }
         }
     };
-    tab(view, PLUGINS, error, &content).await
+    tab_page(view, PLUGINS, error, &content).await
 }
 
 fn panel(view: &View, plugin: &AcmePlugin) -> Markup {
-    let (words, path) = (&view.words().certs, below(PLUGINS, &plugin.name));
+    let (words, path) = (&view.messages().certs, item_path(PLUGINS, &plugin.name));
     let name = url_encoded(&plugin.name, false);
     html! {
         section.panel data-key=(plugin.name) {
@@ -116,8 +117,8 @@ fn panel(view: &View, plugin: &AcmePlugin) -> Markup {
                 h2 { (plugin.name) } span.tag { (plugin.challenge) }
                 a href={ (CERTS) "?q=plugin:" (name) } { ((words.count)(plugin.certs.len())) }
             }
-            div.body { dl.kv { @for (field, value) in &plugin.fields { dt { (field) } dd { code { (text_of(value)) } } } } }
-            @if view.why_not(modify("")).is_none() {
+            div.body { dl.kv { @for (field, value) in &plugin.fields { dt { (field) } dd { code { (format_value(value)) } } } } }
+            @if view.denial_reason(modify_privilege("")).is_none() {
                 form.foot method="post" action={ (path) "/test" } {
                     div.query { input name="domain" required placeholder=(words.test_with) aria-label=(words.test_with); }
                     button.btn { (words.test) }

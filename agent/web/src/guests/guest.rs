@@ -6,54 +6,54 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
-use peerage_api::guests::{Action, Engine, GetGuest, Guest, GuestDetail, Need, Sample};
+use peerage_api::guests::{Action, Engine, GetGuest, Guest, GuestDetail, PowerRequirement, Sample};
 use peerage_model::access::Verb;
 use peerage_model::guests::SAMPLES_MAX;
 use serde::Deserialize;
 
-use super::parts::{TOPIC, action_word, kind_word, state, value_of};
+use super::components::{TOPIC, action_label, form_value, kind_label, state_badge};
 use super::{power, tags};
-use crate::age::size;
-use crate::crest::{crest, hue};
+use crate::age::format_size;
 use crate::datacenter::Tab;
-use crate::page::{answering, coded, sentence, wrong};
+use crate::identicon::{hue_class, identicon};
+use crate::page::{error_notice, to_sentence, with_error_status, with_inline_code};
 use crate::state::page_of_guest;
 use crate::view::View;
 
 /// How long the page waits for an action. After that, live updates and the guest's events show the
 /// result.
-const PATIENCE: Duration = Duration::from_secs(3);
+const ACTION_WAIT: Duration = Duration::from_secs(3);
 
 /// Size of a chart, in SVG user units.
 const CHART_WIDTH: f64 = 100.0;
 const CHART_HEIGHT: f64 = 20.0;
 
 #[derive(Deserialize)]
-pub(super) struct Pressed {
+pub(super) struct GuestActionForm {
     action: Action,
     operation: String,
 }
 
-type Place = Path<(String, Engine, String)>;
+type GuestPath = Path<(String, Engine, String)>;
 
-pub(super) async fn show(view: View, Path((node, engine, key)): Place) -> Response {
-    match view.ask(GetGuest { node, engine, key }).await {
+pub(super) async fn show(view: View, Path((node, engine, key)): GuestPath) -> Response {
+    match view.call(GetGuest { node, engine, key }).await {
         Ok(detail) => page(&view, &detail, None),
-        Err(error) => view.failed(&error),
+        Err(error) => view.error_page(&error),
     }
 }
 
 pub(super) async fn act(
     view: View,
-    Path((node, engine, key)): Place,
-    Form(pressed): Form<Pressed>,
+    Path((node, engine, key)): GuestPath,
+    Form(pressed): Form<GuestActionForm>,
 ) -> Response {
-    let detail = match view.ask(GetGuest { node, engine, key }).await {
+    let detail = match view.call(GetGuest { node, engine, key }).await {
         Ok(detail) => detail,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
     let guests = std::slice::from_ref(&detail.guest);
-    match power::carry_out(&view, pressed.action, guests, &pressed.operation, PATIENCE)
+    match power::run_action(&view, pressed.action, guests, &pressed.operation, ACTION_WAIT)
         .await
         .remove(&0)
     {
@@ -63,20 +63,20 @@ pub(super) async fn act(
 }
 
 fn page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response {
-    let (words, guest) = (&view.words().guests, &detail.guest);
-    let may_not = view.may_not(Verb::POWER.on(guest.resource()));
+    let (words, guest) = (&view.messages().guests, &detail.guest);
+    let may_not = view.denied_notice(Verb::POWER.on(guest.resource()));
     let content = html! {
-        div.plate.(hue(&guest.node_id)) {
+        div.plate.(hue_class(&guest.node_id)) {
             p.crumb {
                 a href="/" { (view.datacenter()) } a href=(Tab::Guests.path()) { (words.guests) }
                 a href={ "/nodes/" (guest.node_id) } { (guest.node) }
             }
             header.head {
-                (crest(&guest.node_id, true))
+                (identicon(&guest.node_id, true))
                 div {
-                    h1.break { (guest.name) " " (state(view, guest)) }
+                    h1.break { (guest.name) " " (state_badge(view, guest)) }
                     ul.facts {
-                        li { (guest.engine) " " (kind_word(view, guest.kind)) }
+                        li { (guest.engine) " " (kind_label(view, guest.kind)) }
                         li { (words.engine_word) " " code lang="en" { (guest.engine_state) } }
                         @if let Some(since) = &guest.since { li { (words.since) " " (view.time(since)) } }
                     }
@@ -85,52 +85,55 @@ fn page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response
             }
         }
         div.stack {
-            @if let Some(error) = error { (wrong(error)) }
+            @if let Some(error) = error { (error_notice(error)) }
             @if let Some(age_s) = guest.age_s {
                 div.notice.warned #troubles {
                     i.g.slow aria-hidden="true" {}
                     div {
-                        p { b { (words.as_it_was) (view.age(age_s)) (view.words().shell.ago) } }
-                        @if let Some(trouble) = &detail.trouble { p lang="en" { (coded(&sentence(trouble))) } }
+                        p { b { (words.as_it_was) (view.age(age_s)) (view.messages().shell.ago) } }
+                        @if let Some(problem) = &detail.trouble { p lang="en" { (with_inline_code(&to_sentence(problem))) } }
                     }
                 }
             }
             div.grid.even {
-                (load(view, detail))
-                (facts(view, detail))
-                (events(view, detail))
-                @if may_not.is_none() { (effects(view, detail)) }
+                (load_panel(view, detail))
+                (details_panel(view, detail))
+                (events_panel(view, detail))
+                @if may_not.is_none() { (effects_panel(view, detail)) }
                 (tags::form(view, &page_of_guest(guest), guest.resource(), &guest.tags))
             }
             @if let Some(why) = may_not { (why) }
         }
     };
-    answering(error, view.framed(&guest.name, TOPIC, Some(&guest.node_id), &content))
+    with_error_status(
+        error,
+        view.page_with_sidebar(&guest.name, TOPIC, Some(&guest.node_id), &content),
+    )
 }
 
 /// Renders buttons for the actions that are possible now. A forced stop leads to a preview.
 fn buttons(view: &View, guest: &Guest) -> Markup {
-    let fits = |action: &Action| action.need(guest.engine, guest.state) == Need::Engine;
+    let fits = |action: &Action| action.need(guest.engine, guest.state) == PowerRequirement::Engine;
     html! {
         div.acts {
             form.acts #power method="post" action=(page_of_guest(guest)) {
-                input type="hidden" name="operation" value=(power::new_id());
+                input type="hidden" name="operation" value=(power::new_operation_id());
                 @for action in Action::ALL.into_iter().filter(|action| *action != Action::Kill && fits(action)) {
-                    button.btn #(action) name="action" value=(action) { (action_word(view, action)) }
+                    button.btn #(action) name="action" value=(action) { (action_label(view, action)) }
                 }
             }
             @if fits(&Action::Kill) {
                 form #killing method="post" action=(power::PATH) {
-                    input type="hidden" name="guest" value=(value_of(guest));
-                    button.btn.danger name="action" value=(Action::Kill) { (action_word(view, Action::Kill)) "…" }
+                    input type="hidden" name="guest" value=(form_value(guest));
+                    button.btn.danger name="action" value=(Action::Kill) { (action_label(view, Action::Kill)) "…" }
                 }
             }
         }
     }
 }
 
-fn load(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup {
-    let words = &view.words().guests;
+fn load_panel(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup {
+    let words = &view.messages().guests;
     html! {
         @if guest.cpu_percent.is_some() || guest.memory_bytes.is_some() {
             section.panel #load {
@@ -145,7 +148,7 @@ fn load(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> Markup
                     }
                     @if let Some(bytes) = guest.memory_bytes {
                         div.vital {
-                            span { (words.memory) } span {} span.big-n { (size(bytes)) }
+                            span { (words.memory) } span {} span.big-n { (format_size(bytes)) }
                             (chart(samples, 1.0, |sample| sample.memory_bytes.map(|bytes| bytes as f64)))
                         }
                     }
@@ -171,8 +174,8 @@ fn chart(samples: &[Sample], top_min: f64, value: fn(&Sample) -> Option<f64>) ->
     }
 }
 
-fn facts(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
-    let words = &view.words().guests;
+fn details_panel(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
+    let words = &view.messages().guests;
     let codes = |name: &str, texts: &[String]| {
         html! { @if !texts.is_empty() { dt { (name) } dd { @for text in texts { code.break { (text) } " " } } } }
     };
@@ -194,8 +197,8 @@ fn facts(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) -> Markup {
     }
 }
 
-fn events(view: &View, detail: &GuestDetail) -> Markup {
-    let (words, now_ms) = (&view.words().guests, view.agent.now_ms());
+fn events_panel(view: &View, detail: &GuestDetail) -> Markup {
+    let (words, now_ms) = (&view.messages().guests, view.agent.now_ms());
     html! {
         section.panel.w5 #latest {
             header { h2 { (words.latest) } }
@@ -206,8 +209,8 @@ fn events(view: &View, detail: &GuestDetail) -> Markup {
                     @for moment in &detail.events {
                         li {
                             i.g.info aria-hidden="true" {}
-                            div lang="en" { (coded(&sentence(&moment.message))) }
-                            time { (view.age(now_ms.saturating_sub(moment.at_ms) as f64 / 1e3)) (view.words().shell.ago) }
+                            div lang="en" { (with_inline_code(&to_sentence(&moment.message))) }
+                            time { (view.age(now_ms.saturating_sub(moment.at_ms) as f64 / 1e3)) (view.messages().shell.ago) }
                         }
                     }
                 }
@@ -216,15 +219,15 @@ fn events(view: &View, detail: &GuestDetail) -> Markup {
     }
 }
 
-fn effects(view: &View, detail: &GuestDetail) -> Markup {
+fn effects_panel(view: &View, detail: &GuestDetail) -> Markup {
     html! {
         section.panel {
-            header { h2 { (view.words().guests.buttons) } }
+            header { h2 { (view.messages().guests.buttons) } }
             div.body {
                 dl.kv {
                     @for action in Action::ALL {
-                        dt { b { (action_word(view, action)) } }
-                        dd lang="en" { (sentence(detail.effects.get(action.word()).map_or("", String::as_str))) }
+                        dt { b { (action_label(view, action)) } }
+                        dd lang="en" { (to_sentence(detail.effects.get(action.as_str()).map_or("", String::as_str))) }
                     }
                 }
             }

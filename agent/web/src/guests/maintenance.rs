@@ -6,69 +6,71 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome};
 use peerage_api::text::url_encoded;
-use peerage_server::api::Answer;
+use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
-use super::parts::TOPIC;
-use crate::page::{check, coded, field, sentence, wrong};
+use super::components::TOPIC;
+use crate::page::{checkbox, error_notice, field, to_sentence, with_inline_code};
 use crate::view::View;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Typed {
+pub(super) struct MaintenanceForm {
     reason: String,
     mark_only: bool,
 }
 
-pub(super) async fn ask_drain(view: View, Path(node): Path<String>) -> Response {
+pub(super) async fn show_drain_plan(view: View, Path(node): Path<String>) -> Response {
     let plan =
-        view.ask(DrainNode { node: node.clone(), dry_run: true, ..DrainNode::default() }).await;
+        view.call(DrainNode { node: node.clone(), dry_run: true, ..DrainNode::default() }).await;
     page(&view, &node, true, &plan)
 }
 
-pub(super) async fn ask_resume(view: View, Path(node): Path<String>) -> Response {
+pub(super) async fn show_resume_plan(view: View, Path(node): Path<String>) -> Response {
     let plan =
-        view.ask(ResumeNode { node: node.clone(), dry_run: true, ..ResumeNode::default() }).await;
+        view.call(ResumeNode { node: node.clone(), dry_run: true, ..ResumeNode::default() }).await;
     page(&view, &node, false, &plan)
 }
 
 pub(super) async fn drain(
     view: View,
     Path(node): Path<String>,
-    Form(Typed { reason, mark_only }): Form<Typed>,
+    Form(MaintenanceForm { reason, mark_only }): Form<MaintenanceForm>,
 ) -> Response {
     let request =
         DrainNode { node: node.clone(), reason, mark_only, detach: true, ..DrainNode::default() };
-    begun(&view, &node, &view.ask(request).await)
+    redirect_to_node(&view, &node, &view.call(request).await)
 }
 
 pub(super) async fn resume(
     view: View,
     Path(node): Path<String>,
-    Form(Typed { mark_only, .. }): Form<Typed>,
+    Form(MaintenanceForm { mark_only, .. }): Form<MaintenanceForm>,
 ) -> Response {
-    begun(
+    redirect_to_node(
         &view,
         &node,
-        &view.ask(ResumeNode { node: node.clone(), mark_only, detach: true, dry_run: false }).await,
+        &view
+            .call(ResumeNode { node: node.clone(), mark_only, detach: true, dry_run: false })
+            .await,
     )
 }
 
-fn begun(view: &View, node: &str, answer: &Answer<DrainReport>) -> Response {
+fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainReport>) -> Response {
     match answer {
         Ok(_) => Redirect::to(&format!("/nodes/{}", url_encoded(node, false))).into_response(),
-        Err(error) => view.failed(error),
+        Err(error) => view.error_page(error),
     }
 }
 
 /// Renders the plan. If the node is unreachable and there is none, only the maintenance mark can be
 /// set or cleared.
-fn page(view: &View, node: &str, drains: bool, plan: &Answer<DrainReport>) -> Response {
+fn page(view: &View, node: &str, drains: bool, plan: &ApiResult<DrainReport>) -> Response {
     let member = match view.member(node) {
         Ok(member) => member,
-        Err(error) => return view.failed(&error),
+        Err(error) => return view.error_page(&error),
     };
-    let words = &view.words().guests;
+    let words = &view.messages().guests;
     let (title, means) = if drains {
         (words.drain_named, words.drain_means)
     } else {
@@ -78,9 +80,9 @@ fn page(view: &View, node: &str, drains: bool, plan: &Answer<DrainReport>) -> Re
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if let Err(error) = plan { (wrong(error)) }
+            @if let Err(error) = plan { (error_notice(error)) }
             @for engine in plan.iter().flat_map(|plan| &plan.unseen) {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (coded(&sentence(engine))) } } }
+                div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (with_inline_code(&to_sentence(engine))) } } }
             }
             form.panel #plan method="post" action=(view.here) {
                 div.body { p { (means) } @if plan.as_ref().is_ok_and(|plan| plan.steps.is_empty()) { p.soft { (words.no_steps) } } }
@@ -92,7 +94,7 @@ fn page(view: &View, node: &str, drains: bool, plan: &Answer<DrainReport>) -> Re
                                     td.lead-c { b { (step.name) } " " span.soft { (step.engine) } }
                                     td {
                                         @if step.outcome == StepOutcome::Left { span.tag { (words.left_out) } " " }
-                                        span lang="en" { (coded(&sentence(&step.message))) }
+                                        span lang="en" { (with_inline_code(&to_sentence(&step.message))) }
                                     }
                                 }
                             }
@@ -101,14 +103,14 @@ fn page(view: &View, node: &str, drains: bool, plan: &Answer<DrainReport>) -> Re
                 }
                 div.body {
                     @if drains { (field("reason", words.reason, "", &html! { input #reason name="reason" maxlength="200"; })) }
-                    (check("mark_only", words.mark_only, words.mark_only_help, plan.is_err()))
+                    (checkbox("mark_only", words.mark_only, words.mark_only_help, plan.is_err()))
                 }
                 div.foot {
                     button.btn.primary { (title) }
-                    a.btn href={ "/nodes/" (member.id) } { (view.words().shell.cancel) }
+                    a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
                 }
             }
         }
     };
-    view.framed(&title, TOPIC, Some(&member.id), &content)
+    view.page_with_sidebar(&title, TOPIC, Some(&member.id), &content)
 }

@@ -5,7 +5,7 @@ use peerage_api::guests::{GetTree, Health, Phase};
 use peerage_api::members::Member;
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::parts::{list_of, table, troubles};
+use super::components::{list_url, problems_notice, table};
 use super::tags;
 use crate::view::View;
 
@@ -13,12 +13,13 @@ use crate::view::View;
 const SHOWN_MAX: usize = 20;
 
 /// Renders the guests and tags panels of a member.
-pub(crate) async fn of_node(view: &View, member: &Member) -> Markup {
+pub(crate) async fn node_panels(view: &View, member: &Member) -> Markup {
     if member.state.is_gone() {
         return Markup::default();
     }
-    let (words, filter) = (&view.words().guests, format!("node:{}", member.name));
-    let tree = view.listed(GetTree { target: format!("node:{}", member.id), bare: false }).await;
+    let (words, filter) = (&view.messages().guests, format!("node:{}", member.name));
+    let tree =
+        view.visible_items(GetTree { target: format!("node:{}", member.id), bare: false }).await;
     html! {
         @if let Some(branch) = tree.first().filter(|branch| !branch.known || !branch.engines.is_empty()) {
             section.panel #guests {
@@ -27,18 +28,18 @@ pub(crate) async fn of_node(view: &View, member: &Member) -> Markup {
                     span.age {
                         @for engine in &branch.engines {
                             span.s.(if engine.health == Health::Ok { "pass" } else { "stale" }) lang="en" title=[&engine.message] {
-                                (engine.engine) @if engine.health != Health::Ok { ": " (engine.health.word()) }
+                                (engine.engine) @if engine.health != Health::Ok { ": " (engine.health.as_str()) }
                             }
                             " "
                         }
                     }
-                    a href=(list_of(&filter)) { ((words.count)(branch.guests.len())) }
+                    a href=(list_url(&filter)) { ((words.count)(branch.guests.len())) }
                 }
-                @let troubles = troubles(view, &tree);
-                @if !troubles.0.is_empty() { div.body { (troubles) } }
+                @let problems = problems_notice(view, &tree);
+                @if !problems.0.is_empty() { div.body { (problems) } }
                 @if !branch.guests.is_empty() { (table(view, branch.guests.iter().take(SHOWN_MAX), false)) }
                 @if branch.guests.len() > SHOWN_MAX {
-                    div.foot { a href=(list_of(&filter)) { ((words.more)(branch.guests.len() - SHOWN_MAX)) } }
+                    div.foot { a href=(list_url(&filter)) { ((words.more)(branch.guests.len() - SHOWN_MAX)) } }
                 }
             }
         }
@@ -47,10 +48,10 @@ pub(crate) async fn of_node(view: &View, member: &Member) -> Markup {
 }
 
 /// Renders the buttons that start and end maintenance.
-pub(crate) fn to_maintenance(view: &View, member: &Member) -> Markup {
-    let (words, phase) = (&view.words().guests, member.maintenance.as_ref().map(|it| it.phase));
+pub(crate) fn maintenance_buttons(view: &View, member: &Member) -> Markup {
+    let (words, phase) = (&view.messages().guests, member.maintenance.as_ref().map(|it| it.phase));
     html! {
-        @if !member.state.is_gone() && view.why_not(Verb::modify(Area::Node).on(Resource::Node(&member.id))).is_none() {
+        @if !member.state.is_gone() && view.denial_reason(Verb::modify(Area::Node).on(Resource::Node(&member.id))).is_none() {
             @if matches!(phase, None | Some(Phase::Marked | Phase::Incomplete)) {
                 a.btn #drain href={ "/nodes/" (member.id) "/drain" } { (words.drain) }
             }

@@ -7,35 +7,35 @@ use axum::extract::Form;
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use maud::html;
-use peerage_api::guests::{Action, Guest, ListGuests, Need, PowerGuest, Powered};
+use peerage_api::guests::{Action, Guest, ListGuests, PowerGuest, PowerRequirement, Powered};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Verb;
-use peerage_server::api::Answer;
+use peerage_server::api::ApiResult;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::parts::{TOPIC, action_word, list_of, table, value_of};
-use crate::page::{amiss, coded, sentence};
+use super::components::{TOPIC, action_label, form_value, list_url, table};
+use crate::page::{to_sentence, validation_notice, with_inline_code};
 use crate::state::page_of_guest;
 use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/power";
 
-/// Maximum number of guests per bulk action. `AT_ONCE` limits the concurrency.
+/// Maximum number of guests per bulk action. `CONCURRENCY` limits the concurrency.
 const GUESTS_MAX: usize = 500;
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// How long the page waits for outcomes. The actions continue afterwards.
-const PATIENCE: Duration = Duration::from_secs(20);
+const OUTCOME_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) async fn act(view: View, Form(fields): Form<Vec<(String, String)>>) -> Response {
     let value =
         |name: &str| fields.iter().find(|field| field.0 == name).map(|field| field.1.as_str());
     let Some(action) =
-        Action::ALL.into_iter().find(|action| Some(action.word()) == value("action"))
+        Action::ALL.into_iter().find(|action| Some(action.as_str()) == value("action"))
     else {
-        return view.failed(&ApiError::new(ErrorCode::BadRequest, "there is no such action"));
+        return view.error_page(&ApiError::new(ErrorCode::BadRequest, "there is no such action"));
     };
     let filter = value("q").unwrap_or_default();
     let ticked: BTreeSet<&str> =
@@ -45,57 +45,57 @@ pub(super) async fn act(view: View, Form(fields): Form<Vec<(String, String)>>) -
     let operation = value("operation");
     let target =
         Target::of_guests(filter).ok().filter(|_| value("all").is_some() && operation.is_none());
-    let mut guests = view.listed(ListGuests::default()).await;
+    let mut guests = view.visible_items(ListGuests::default()).await;
     guests.retain(|guest| {
-        target.as_ref().map_or_else(|| ticked.contains(&*value_of(guest)), |it| it.picks(guest))
+        target.as_ref().map_or_else(|| ticked.contains(&*form_value(guest)), |it| it.matches(guest))
     });
-    let back = list_of(filter);
+    let back = list_url(filter);
     match operation {
         Some(operation) if guests.len() <= GUESTS_MAX => {
             let missing = ticked.len().saturating_sub(guests.len());
-            outcomes(&view, action, (&guests, missing), operation, &back).await
+            outcomes_page(&view, action, (&guests, missing), operation, &back).await
         }
         _ => preview(&view, action, guests, filter),
     }
 }
 
 fn preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Response {
-    let words = &view.words().guests;
+    let words = &view.messages().guests;
     let (mut chosen, mut left) = (Vec::new(), Vec::new());
     for guest in guests {
         let need = if guest.age_s.is_some() {
-            Need::Engine
+            PowerRequirement::Engine
         } else {
             action.need(guest.engine, guest.state)
         };
-        match (view.why_not(Verb::POWER.on(guest.resource())), need) {
-            (None, Need::Engine) => chosen.push(guest),
-            (None, Need::Nothing) => left.push((guest, html! { (words.as_wanted) })),
-            (None, Need::Impossible(why)) => {
-                left.push((guest, html! { span lang="en" { (sentence(why)) } }))
+        match (view.denial_reason(Verb::POWER.on(guest.resource())), need) {
+            (None, PowerRequirement::Engine) => chosen.push(guest),
+            (None, PowerRequirement::Nothing) => left.push((guest, html! { (words.as_wanted) })),
+            (None, PowerRequirement::Impossible(why)) => {
+                left.push((guest, html! { span lang="en" { (to_sentence(why)) } }))
             }
-            (Some(why), _) => left.push((guest, html! { span lang="en" { (sentence(&why)) } })),
+            (Some(why), _) => left.push((guest, html! { span lang="en" { (to_sentence(&why)) } })),
         }
     }
-    let title = (words.do_to)(action_word(view, action), chosen.len());
+    let title = (words.do_to)(action_label(view, action), chosen.len());
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if chosen.len() > GUESTS_MAX { (amiss(&(words.too_many)(GUESTS_MAX))) }
-            @else if chosen.is_empty() && left.is_empty() { (amiss(words.none_chosen)) }
+            @if chosen.len() > GUESTS_MAX { (validation_notice(&(words.too_many)(GUESTS_MAX))) }
+            @else if chosen.is_empty() && left.is_empty() { (validation_notice(words.none_chosen)) }
             form.panel method="post" action=(PATH) {
                 @let is_ready = (1..=GUESTS_MAX).contains(&chosen.len());
                 @if is_ready {
                     (table(view, chosen.iter(), false))
-                    @for guest in &chosen { input type="hidden" name="guest" value=(value_of(guest)); }
+                    @for guest in &chosen { input type="hidden" name="guest" value=(form_value(guest)); }
                     input type="hidden" name="q" value=(filter);
-                    input type="hidden" name="operation" value=(new_id());
+                    input type="hidden" name="operation" value=(new_operation_id());
                 }
                 div.foot {
                     @if is_ready {
                         button.btn.primary.danger[action == Action::Kill] name="action" value=(action) { (title) }
                     }
-                    a.btn href=(list_of(filter)) { (view.words().shell.cancel) }
+                    a.btn href=(list_url(filter)) { (view.messages().shell.cancel) }
                 }
             }
             @if !left.is_empty() {
@@ -106,10 +106,10 @@ fn preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Res
             }
         }
     };
-    view.framed(&title, TOPIC, None, &content)
+    view.page_with_sidebar(&title, TOPIC, None, &content)
 }
 
-async fn outcomes(
+async fn outcomes_page(
     view: &View,
     action: Action,
     (guests, missing): (&[Guest], usize),
@@ -117,11 +117,11 @@ async fn outcomes(
     back: &str,
 ) -> Response {
     let (words, outcomes) =
-        (&view.words().guests, carry_out(view, action, guests, operation, PATIENCE).await);
-    let title = (words.do_to)(action_word(view, action), guests.len());
+        (&view.messages().guests, run_action(view, action, guests, operation, OUTCOME_WAIT).await);
+    let title = (words.do_to)(action_label(view, action), guests.len());
     let content = html! {
         header.head { h1 { (title) } div.acts { a.btn href=(back) { (words.back) } } }
-        @if missing > 0 { (amiss(&(words.missing)(missing))) }
+        @if missing > 0 { (validation_notice(&(words.missing)(missing))) }
         section.panel #outcomes {
             table.cards {
                 thead { tr { th { (words.guest) } th colspan="2" { (words.outcome) } } }
@@ -130,10 +130,10 @@ async fn outcomes(
                         tr {
                             td.lead-c { a href=(page_of_guest(guest)) { b { (guest.full_name()) } } }
                             @match outcomes.get(&at) {
-                                Some(Ok(powered)) => { td { span.s.pass { (words.done) } } td lang="en" { (sentence(&powered.message)) } }
+                                Some(Ok(powered)) => { td { span.s.pass { (words.done) } } td lang="en" { (to_sentence(&powered.message)) } }
                                 Some(Err(error)) => {
                                     td { span.s.fail { (words.failed) } }
-                                    td lang="en" { (sentence(&error.message)) " " (coded(&error.hint.as_deref().map(sentence).unwrap_or_default())) }
+                                    td lang="en" { (to_sentence(&error.message)) " " (with_inline_code(&error.hint.as_deref().map(to_sentence).unwrap_or_default())) }
                                 }
                                 None => td colspan="2" { span.s.wrap.turning { (words.goes_on) } },
                             }
@@ -143,26 +143,26 @@ async fn outcomes(
             }
         }
     };
-    view.framed(&title, TOPIC, None, &content)
+    view.page_with_sidebar(&title, TOPIC, None, &content)
 }
 
 /// Returns a random operation ID, which makes resubmitting a form idempotent.
-pub(super) fn new_id() -> String {
+pub(super) fn new_operation_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
 /// Runs an action on these guests. Returns the outcomes that arrive in time, keyed by index in
 /// `guests`.
-pub(super) async fn carry_out(
+pub(super) async fn run_action(
     view: &View,
     action: Action,
     guests: &[Guest],
     operation: &str,
-    patience: Duration,
-) -> BTreeMap<usize, Answer<Powered>> {
+    wait_max: Duration,
+) -> BTreeMap<usize, ApiResult<Powered>> {
     let ask = |(at, guest): (usize, &Guest)| {
         let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
-        let asked = view.asked(PowerGuest {
+        let asked = view.call_detached(PowerGuest {
             node,
             engine,
             key,
@@ -174,13 +174,13 @@ pub(super) async fn carry_out(
     };
     let asked: Vec<_> = guests.iter().enumerate().map(ask).collect();
     let (sender, mut ended) = mpsc::channel(guests.len().max(1));
-    let tell = move |outcome| {
+    let report = move |outcome| {
         // The page may have been sent already.
         let _ = sender.try_send(outcome);
         async {}
     };
-    tokio::spawn(stream::iter(asked).buffer_unordered(AT_ONCE).for_each(tell));
-    let (deadline, mut outcomes) = (Instant::now() + patience, BTreeMap::new());
+    tokio::spawn(stream::iter(asked).buffer_unordered(CONCURRENCY).for_each(report));
+    let (deadline, mut outcomes) = (Instant::now() + wait_max, BTreeMap::new());
     while let Ok(Some((at, outcome))) = timeout_at(deadline, ended.recv()).await {
         outcomes.insert(at, outcome);
     }

@@ -14,12 +14,12 @@ use crate::view::View;
 /// The tags form. Only the difference is submitted to the API, so a concurrently added tag is
 /// preserved.
 #[derive(Deserialize)]
-pub(super) struct Typed {
+pub(super) struct TagsForm {
     tags: String,
     was: String,
 }
 
-impl Typed {
+impl TagsForm {
     /// Returns the tags to add and those to remove.
     fn difference(&self) -> (Vec<String>, Vec<String>) {
         let list = |text: &str| {
@@ -36,8 +36,8 @@ impl Typed {
 /// Renders the form, which posts below `path`. A user who may not change the tags sees them
 /// read-only.
 pub(super) fn form(view: &View, path: &str, of: Resource<'_>, tags: &[String]) -> Markup {
-    let (words, text) = (&view.words().guests, tags.join(" "));
-    if view.why_not(Verb::modify(Area::Node).on(of)).is_some() {
+    let (words, text) = (&view.messages().guests, tags.join(" "));
+    if view.denial_reason(Verb::modify(Area::Node).on(of)).is_some() {
         return html! { @if !tags.is_empty() { (panel(words.tags, &html! { p { @for tag in tags { span.tag { (tag) } " " } } })) } };
     }
     html! {
@@ -51,26 +51,26 @@ pub(super) fn form(view: &View, path: &str, of: Resource<'_>, tags: &[String]) -
     }
 }
 
-pub(super) async fn of_node(
+pub(super) async fn save_node_tags(
     view: View,
     Path(node): Path<String>,
-    Form(typed): Form<Typed>,
+    Form(typed): Form<TagsForm>,
 ) -> Response {
     let ((add, remove), back) =
         (typed.difference(), format!("/nodes/{}", url_encoded(&node, false)));
-    view.ask(TagNode { node, add, remove })
+    view.call(TagNode { node, add, remove })
         .await
-        .map_or_else(|error| view.failed(&error), |_| Redirect::to(&back).into_response())
+        .map_or_else(|error| view.error_page(&error), |_| Redirect::to(&back).into_response())
 }
 
-pub(super) async fn of_guest(
+pub(super) async fn save_guest_tags(
     view: View,
     Path((node, engine, key)): Path<(String, Engine, String)>,
-    Form(typed): Form<Typed>,
+    Form(typed): Form<TagsForm>,
 ) -> Response {
     let back =
         format!("/guests/{}/{engine}/{}", url_encoded(&node, false), url_encoded(&key, false));
     let (add, remove) = typed.difference();
-    let tagged = view.ask(TagGuest { node, engine, key, add, remove }).await;
-    tagged.map_or_else(|error| view.failed(&error), |_| Redirect::to(&back).into_response())
+    let tagged = view.call(TagGuest { node, engine, key, add, remove }).await;
+    tagged.map_or_else(|error| view.error_page(&error), |_| Redirect::to(&back).into_response())
 }

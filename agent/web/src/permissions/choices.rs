@@ -22,49 +22,53 @@ const MEMBERS_MAX: usize = 100;
 /// Maximum number of documents scanned to find the sections of the settings.
 const DOCUMENTS_MAX: usize = 1000;
 
-fn list(id: &str, options: impl IntoIterator<Item = String>) -> Markup {
+fn datalist(id: &str, options: impl IntoIterator<Item = String>) -> Markup {
     html! { datalist id=(id) { @for option in options { option value=(option) {} } } }
 }
 
 /// Renders the suggestions for users, as `user:NAME`.
 pub(super) async fn users(view: &View) -> Markup {
-    let users = view.listed(ListUsers {}).await;
-    list(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
+    let users = view.visible_items(ListUsers {}).await;
+    datalist(USERS, users.into_iter().map(|user| format!("user:{}", user.name)))
 }
 
 /// Renders the suggestions for privileges.
 pub(super) fn rights() -> Markup {
-    list(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
+    datalist(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
 }
 
 /// Renders the suggestions for grantees.
 pub(super) async fn grantees(view: &View) -> Markup {
-    let users =
-        view.listed(ListUsers {}).await.into_iter().map(|user| format!("user:{}", user.name));
-    let groups = view.listed(ListGroups {}).await;
+    let users = view
+        .visible_items(ListUsers {})
+        .await
+        .into_iter()
+        .map(|user| format!("user:{}", user.name));
+    let groups = view.visible_items(ListGroups {}).await;
     let groups = groups.into_iter().map(|group| format!("group:{}", group.name));
-    let tokens = view.listed(ListTokens {}).await;
+    let tokens = view.visible_items(ListTokens {}).await;
     let tokens = tokens.into_iter().map(|token| format!("token:{}", token.name));
     let local = ["local:others", "local:group", "local:root"].map(str::to_owned);
-    list(GRANTEES, users.chain(groups).chain(local).chain(tokens))
+    datalist(GRANTEES, users.chain(groups).chain(local).chain(tokens))
 }
 
 /// Renders the suggestions for paths on which roles are commonly granted.
 pub(super) async fn paths(view: &View) -> Markup {
     let fixed = ["/", "/settings", "/nodes", "/access", "/access/users", "/certs"];
-    let nodes = view.current().take(MEMBERS_MAX).map(|member| format!("/nodes/{}", member.name));
+    let nodes =
+        view.current_members().take(MEMBERS_MAX).map(|member| format!("/nodes/{}", member.name));
     let sections = sections(view).await.into_iter().map(|section| format!("/settings/{section}"));
-    list(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
+    datalist(PATHS, fixed.map(str::to_owned).into_iter().chain(sections).chain(nodes))
 }
 
 /// Returns the first path segments of the documents that the user may see.
 async fn sections(view: &View) -> BTreeSet<String> {
     let mut sections = BTreeSet::new();
-    let listed = view.ask(ListDocuments::default()).await;
-    let (Ok(documents), Ok(sight)) = (listed, view.sight()) else { return sections };
+    let listed = view.call(ListDocuments::default()).await;
+    let (Ok(documents), Ok(sight)) = (listed, view.visibility()) else { return sections };
     for document in documents.into_iter().take(DOCUMENTS_MAX) {
         let document = document.make();
-        if sight.shows(&document) {
+        if sight.is_visible(&document) {
             sections.extend(document.path.split('/').next().map(str::to_owned));
         }
         // Yield, so that a long scan does not starve other tasks.

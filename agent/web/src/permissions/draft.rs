@@ -5,25 +5,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use maud::{Markup, html};
 use peerage_api::{ApiError, ErrorCode, Span};
-use peerage_server::api::Answer;
+use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
-use super::place::Place;
-use crate::page::{field, wrong};
+use super::return_to::PermissionsPage;
+use crate::page::{error_notice, field};
 
 /// The submitted fields of a form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Filled(Vec<(String, String)>);
+pub(crate) struct SubmittedFields(Vec<(String, String)>);
 
-impl Filled {
+impl SubmittedFields {
     /// Returns the value of a field, or an empty string if the field is missing.
     pub(super) fn text(&self, name: &str) -> &str {
         self.all(name).next().unwrap_or_default()
     }
 
     /// Returns the trimmed value of a field, or `None` if it is empty.
-    pub(super) fn given(&self, name: &str) -> Option<String> {
+    pub(super) fn non_empty(&self, name: &str) -> Option<String> {
         Some(self.text(name).trim().to_owned()).filter(|text| !text.is_empty())
     }
 
@@ -33,7 +33,7 @@ impl Filled {
     }
 
     /// Returns all values of a multi-value field as owned strings.
-    pub(super) fn chosen(&self, name: &str) -> Vec<String> {
+    pub(super) fn all_owned(&self, name: &str) -> Vec<String> {
         self.all(name).map(str::to_owned).collect()
     }
 
@@ -41,51 +41,51 @@ impl Filled {
     /// that it does not overwrite a concurrent change.
     pub(super) fn changed(&self, name: &str) -> Option<String> {
         let text = self.text(name).trim();
-        (text != self.text(&was(name))).then(|| text.to_owned())
+        (text != self.text(&original_field_name(name))).then(|| text.to_owned())
     }
 
     /// Parses a field as a duration. Returns `None` if it is empty.
-    pub(super) fn span(&self, name: &str) -> Answer<Option<Span>> {
+    pub(super) fn span(&self, name: &str) -> ApiResult<Option<Span>> {
         let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}"));
-        self.given(name).map(|text| text.parse().map_err(wrong)).transpose()
+        self.non_empty(name).map(|text| text.parse().map_err(wrong)).transpose()
     }
 
     /// Returns the page that the form was submitted from.
-    pub(super) fn place(&self) -> Place {
-        Place::read(self.text("from"))
+    pub(super) fn return_page(&self) -> PermissionsPage {
+        PermissionsPage::parse(self.text("from"))
     }
 }
 
 /// Returns the name of the hidden field that holds the original value of the field `name`.
-pub(super) fn was(name: &str) -> String {
+pub(super) fn original_field_name(name: &str) -> String {
     format!("was-{name}")
 }
 
 /// A rejected form submission.
-pub(super) struct Refused {
+pub(super) struct RejectedForm {
     /// The name of the form.
     pub(super) what: String,
-    pub(super) filled: Filled,
+    pub(super) filled: SubmittedFields,
     pub(super) error: ApiError,
     /// Whether a form on the page has already rendered the error.
-    is_told: AtomicBool,
+    is_shown: AtomicBool,
 }
 
-impl Refused {
-    pub(super) fn new(what: String, filled: Filled, error: ApiError) -> Self {
-        Self { what, filled, error, is_told: AtomicBool::new(false) }
+impl RejectedForm {
+    pub(super) fn new(what: String, filled: SubmittedFields, error: ApiError) -> Self {
+        Self { what, filled, error, is_shown: AtomicBool::new(false) }
     }
 
     /// Renders the error and marks it as shown.
-    fn told(&self) -> Markup {
-        self.is_told.store(true, Ordering::Relaxed);
-        wrong(&self.error)
+    fn render_error(&self) -> Markup {
+        self.is_shown.store(true, Ordering::Relaxed);
+        error_notice(&self.error)
     }
 }
 
 /// Options of a single-line text input.
 #[derive(Default)]
-pub(super) struct Line<'a> {
+pub(super) struct TextInput<'a> {
     /// The initial value.
     pub(super) now: &'a str,
     /// The placeholder.
@@ -97,14 +97,18 @@ pub(super) struct Line<'a> {
 }
 
 /// A form being rendered: either fresh, or refilled from a rejected submission.
-pub(super) struct Draft<'a> {
+pub(super) struct FormRenderer<'a> {
     what: &'a str,
-    place: &'a Place,
-    refused: Option<&'a Refused>,
+    place: &'a PermissionsPage,
+    refused: Option<&'a RejectedForm>,
 }
 
-impl<'a> Draft<'a> {
-    pub(super) fn new(what: &'a str, place: &'a Place, refused: Option<&'a Refused>) -> Self {
+impl<'a> FormRenderer<'a> {
+    pub(super) fn new(
+        what: &'a str,
+        place: &'a PermissionsPage,
+        refused: Option<&'a RejectedForm>,
+    ) -> Self {
         Self { what, place, refused: refused.filter(|refused| refused.what == what) }
     }
 
@@ -114,7 +118,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns whether the option `value` was selected, or `now` if the form is fresh.
-    pub(super) fn has(&self, name: &str, value: &str, now: bool) -> bool {
+    pub(super) fn is_selected(&self, name: &str, value: &str, now: bool) -> bool {
         self.refused.map_or(now, |refused| refused.filled.all(name).any(|one| one == value))
     }
 
@@ -123,11 +127,11 @@ impl<'a> Draft<'a> {
         format!("{}-{name}", self.what)
     }
 
-    pub(super) fn line(&self, name: &str, label: &str, line: &Line<'a>) -> Markup {
+    pub(super) fn text_input(&self, name: &str, label: &str, line: &TextInput<'a>) -> Markup {
         let id = self.id(name);
         let input = html! {
             @if !line.now.is_empty() {
-                input type="hidden" name=(was(name)) value=(self.text(&was(name), line.now));
+                input type="hidden" name=(original_field_name(name)) value=(self.text(&original_field_name(name), line.now));
             }
             input.mono id=(id) name=(name) value=(self.text(name, line.now)) placeholder=(line.example)
                 required[line.is_required] list=[line.list] spellcheck="false" autocomplete="off";
@@ -158,7 +162,7 @@ impl<'a> Draft<'a> {
             select id=(id) name=(name) required {
                 option value="" { (none) }
                 @for (value, shown) in choices {
-                    option value=(value) data-key=(value) selected[self.has(name, value, false)] { (shown) }
+                    option value=(value) data-key=(value) selected[self.is_selected(name, value, false)] { (shown) }
                 }
             }
         };
@@ -167,7 +171,7 @@ impl<'a> Draft<'a> {
 
     /// Renders checkboxes for (value, label) pairs. `is_on` selects those that are initially
     /// checked.
-    pub(super) fn boxes<'b>(
+    pub(super) fn checkboxes<'b>(
         &self,
         name: &str,
         label: &str,
@@ -181,7 +185,7 @@ impl<'a> Draft<'a> {
                     @for (value, shown) in choices {
                         label.check data-key=(value) {
                             input type="checkbox" name=(name) value=(value)
-                                checked[self.has(name, value, is_on(value))];
+                                checked[self.is_selected(name, value, is_on(value))];
                             span { (shown) }
                         }
                     }
@@ -191,7 +195,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Renders the form in a `details` element, collapsed unless it was rejected.
-    pub(super) fn folded(&self, summary: &str, fields: &Markup, button: &str) -> Markup {
+    pub(super) fn collapsible(&self, summary: &str, fields: &Markup, button: &str) -> Markup {
         html! {
             details open[self.refused.is_some()] data-key=(self.what) {
                 summary.foot { (summary) }
@@ -204,8 +208,8 @@ impl<'a> Draft<'a> {
     pub(super) fn form(&self, fields: &Markup, button: &str) -> Markup {
         html! {
             form.body method="post" action={ "/permissions/" (self.what) } {
-                (self.place.field())
-                @if let Some(refused) = self.refused { (refused.told()) }
+                (self.place.hidden_field())
+                @if let Some(refused) = self.refused { (refused.render_error()) }
                 div.fields.two { (fields) }
                 button.btn { (button) }
             }
@@ -215,9 +219,9 @@ impl<'a> Draft<'a> {
 
 /// Renders the error of a rejected submission if no form on the page has shown it: the form was a
 /// bare button, or the user may no longer use it. Call this after rendering the forms.
-pub(super) fn aside(refused: Option<&Refused>) -> Markup {
-    let untold = refused.filter(|refused| !refused.is_told.load(Ordering::Relaxed));
-    html! { @if let Some(refused) = untold { (wrong(&refused.error)) } }
+pub(super) fn unshown_error(refused: Option<&RejectedForm>) -> Markup {
+    let unshown = refused.filter(|refused| !refused.is_shown.load(Ordering::Relaxed));
+    html! { @if let Some(refused) = unshown { (error_notice(&refused.error)) } }
 }
 
 #[cfg(test)]
@@ -225,19 +229,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_form_comes_back_open_with_what_was_typed_but_no_password() {
+    fn rejected_form_is_refilled_except_passwords() {
         let typed = [("name", "ada <b>"), ("password", "hunter2"), ("groups", "g1")];
         let typed = typed.map(|(name, text)| (name.to_owned(), text.to_owned()));
         let error = ApiError::new(ErrorCode::BadRequest, "bad name");
-        let refused = Refused::new("user".to_owned(), Filled(typed.into()), error);
+        let refused = RejectedForm::new("user".to_owned(), SubmittedFields(typed.into()), error);
         let shown = |what| {
-            let draft = Draft::new(what, &Place::All, Some(&refused));
+            let draft = FormRenderer::new(what, &PermissionsPage::All, Some(&refused));
             let fields = html! {
-                (draft.line("name", "Name", &Line::default()))
+                (draft.text_input("name", "Name", &TextInput::default()))
                 (draft.password("password", "Password", "", "new-password"))
-                (draft.boxes("groups", "Groups", [("g1", "ops"), ("g2", "dev")], |_| false))
+                (draft.checkboxes("groups", "Groups", [("g1", "ops"), ("g2", "dev")], |_| false))
             };
-            draft.folded("Add", &fields, "Add").into_string()
+            draft.collapsible("Add", &fields, "Add").into_string()
         };
         let (back, other) = (shown("user"), shown("group"));
         assert!(back.contains("<details open") && back.contains("bad name"), "{back}");

@@ -4,23 +4,23 @@ use maud::{Markup, html};
 use peerage_api::access::{Grant, ListRoles};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::asking::Doubt;
 use super::choices::{GRANTEES, PATHS};
-use super::draft::{Draft, Line, Refused};
-use super::place::Place;
-use crate::page::{check, field};
+use super::confirm::AccessConfirmation;
+use super::draft::{FormRenderer, RejectedForm, TextInput};
+use super::return_to::PermissionsPage;
+use crate::page::{checkbox, field};
 use crate::view::View;
 
 /// Renders the panel for these grants. On the page of a user or group, the form grants to that user
 /// or group.
 pub(super) async fn panel(
     view: &View,
-    place: &Place,
+    place: &PermissionsPage,
     grants: &[Grant],
-    refused: Option<&Refused>,
+    refused: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.words().permissions;
-    let may_not = view.may_not(Verb::modify(Area::Access).on(Resource::Anywhere));
+    let words = &view.messages().permissions;
+    let may_not = view.denied_notice(Verb::modify(Area::Access).on(Resource::Anywhere));
     html! {
         section.panel {
             header { h2 { (words.grants_panel) } span.soft { (words.add_up) } }
@@ -28,15 +28,15 @@ pub(super) async fn panel(
             @else { (table(view, place, grants)) div.body { p.small.soft { (words.apart) } } }
             @match may_not {
                 Some(why) => { div.foot { (why) } }
-                None => (granting(view, place, refused).await),
+                None => (add_form(view, place, refused).await),
             }
         }
     }
 }
 
-fn table(view: &View, place: &Place, grants: &[Grant]) -> Markup {
-    let words = &view.words().permissions;
-    let may = |id| view.why_not(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
+fn table(view: &View, place: &PermissionsPage, grants: &[Grant]) -> Markup {
+    let words = &view.messages().permissions;
+    let may = |id| view.denial_reason(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
     html! {
         table.cards.rows {
             thead {
@@ -77,7 +77,7 @@ fn table(view: &View, place: &Place, grants: &[Grant]) -> Markup {
                             (grant.reason.as_deref().unwrap_or_default())
                             @if let Some(by) = &grant.by { span.sub2 { ((words.granted_by)(by)) } }
                         }
-                        td.num { @if may(&grant.id) { (place.ask("end", &grant.id, words.end_ask)) } }
+                        td.num { @if may(&grant.id) { (place.confirm_link("end", &grant.id, words.end_ask)) } }
                     }
                 }
             }
@@ -85,49 +85,59 @@ fn table(view: &View, place: &Place, grants: &[Grant]) -> Markup {
     }
 }
 
-async fn granting(view: &View, place: &Place, refused: Option<&Refused>) -> Markup {
-    let words = &view.words().permissions;
-    let draft = Draft::new("grant", place, refused);
-    let roles = view.listed(ListRoles {}).await;
+async fn add_form(view: &View, place: &PermissionsPage, refused: Option<&RejectedForm>) -> Markup {
+    let words = &view.messages().permissions;
+    let draft = FormRenderer::new("grant", place, refused);
+    let roles = view.visible_items(ListRoles {}).await;
     let role = html! {
         select id=(draft.id("role")) name="role" required {
             option value="" { (words.choose) }
             @for role in &roles {
                 option value=(role.id) data-key=(role.id) lang=[role.built_in.then_some("en")]
-                    selected[draft.has("role", &role.id, false)] {
+                    selected[draft.is_selected("role", &role.id, false)] {
                     (role.name) @if let Some(comment) = &role.comment { " – " (comment) }
                 }
             }
         }
     };
     let (whom, path) = (
-        Line { example: "user:ada", help: words.to_help, list: Some(GRANTEES), ..Line::default() },
-        Line { example: "/", help: words.path_help, list: Some(PATHS), ..Line::default() },
+        TextInput {
+            example: "user:ada",
+            help: words.to_help,
+            list: Some(GRANTEES),
+            ..TextInput::default()
+        },
+        TextInput {
+            example: "/",
+            help: words.path_help,
+            list: Some(PATHS),
+            ..TextInput::default()
+        },
     );
-    let until = Line { help: words.until_help, ..Line::default() };
+    let until = TextInput { help: words.until_help, ..TextInput::default() };
     let fields = html! {
         @match place {
             // Use the id: the name may change while the page is open.
-            Place::User(_) | Place::Group(_) => { input type="hidden" name="to" value=(place.word()); }
-            _ => (draft.line("to", words.to, &Line { is_required: true, ..whom })),
+            PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(place.to_form_value()); }
+            _ => (draft.text_input("to", words.to, &TextInput { is_required: true, ..whom })),
         }
         // A user who may only grant on some paths cannot list roles and types the name instead.
         @if roles.is_empty() {
-            (draft.line("role", words.role, &Line { example: "Auditor", is_required: true, ..Line::default() }))
+            (draft.text_input("role", words.role, &TextInput { example: "Auditor", is_required: true, ..TextInput::default() }))
         } @else { (field(&draft.id("role"), words.role, "", &role)) }
-        (draft.line("path", words.on, &Line { is_required: true, ..path }))
-        (draft.line("until", words.until, &until))
-        (draft.line("reason", words.because, &Line::default()))
+        (draft.text_input("path", words.on, &TextInput { is_required: true, ..path }))
+        (draft.text_input("until", words.until, &until))
+        (draft.text_input("reason", words.because, &TextInput::default()))
         div.field {
-            (check("forbid", words.forbid, words.forbid_help, draft.has("forbid", "true", false)))
+            (checkbox("forbid", words.forbid, words.forbid_help, draft.is_selected("forbid", "true", false)))
         }
     };
-    draft.folded(words.grant, &fields, words.grant_it)
+    draft.collapsible(words.grant, &fields, words.grant_it)
 }
 
 /// Builds the confirmation for removing a grant: who loses which role on which path.
-pub(super) fn ending(view: &View, grant: &Grant) -> Doubt {
-    let words = &view.words().permissions;
+pub(super) fn confirm_removal(view: &View, grant: &Grant) -> AccessConfirmation {
+    let words = &view.messages().permissions;
     let (kind, name) = grant.to.split_once(':').unwrap_or(("", &grant.to));
     let (rank, host) = match name.split_once('@') {
         Some((rank, host)) if kind == "local" => (rank, Some(host)),
@@ -160,5 +170,5 @@ pub(super) fn ending(view: &View, grant: &Grant) -> Doubt {
     let (title, button) = (words.end_title.to_owned(), words.end_grant.to_owned());
     // Removing a default grant cannot be done as a trial.
     let trial = (!grant.id.starts_with("default:")).then_some(words.end_trial);
-    Doubt { title, means, button, trial }
+    AccessConfirmation { title, explanation: means, button, trial }
 }

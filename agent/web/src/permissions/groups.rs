@@ -6,26 +6,27 @@ use peerage_api::access::{Group, ListGrants, ListGroups, ListUsers, User};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::asking::{Doubt, crumbs};
-use super::draft::{Draft, Line, Refused, aside};
-use super::place::Place;
+use super::confirm::{AccessConfirmation, breadcrumbs};
+use super::draft::{FormRenderer, RejectedForm, TextInput, unshown_error};
+use super::return_to::PermissionsPage;
 use super::{choices, grants};
-use crate::page::answering;
+use crate::page::with_error_status;
 use crate::view::View;
 
 /// Returns whether the user may change groups. This needs the privilege on `/`, because group
 /// membership affects grants on every path.
 fn may_modify(view: &View) -> bool {
-    view.why_not(Verb::modify(Area::Access).on(Resource::Root)).is_none()
+    view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none()
 }
 
 /// Renders the panel that lists all groups.
-pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&Refused>) -> Markup {
-    let (words, draft) = (&view.words().permissions, Draft::new("group", &Place::All, refused));
-    let name = Line { example: "operators", is_required: true, ..Line::default() };
+pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&RejectedForm>) -> Markup {
+    let (words, draft) =
+        (&view.messages().permissions, FormRenderer::new("group", &PermissionsPage::All, refused));
+    let name = TextInput { example: "operators", is_required: true, ..TextInput::default() };
     let fields = html! {
-        (draft.line("name", words.name, &name))
-        (draft.line("comment", words.comment, &Line::default()))
+        (draft.text_input("name", words.name, &name))
+        (draft.text_input("comment", words.comment, &TextInput::default()))
     };
     html! {
         section.panel {
@@ -38,7 +39,7 @@ pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&Refused>) ->
                         @for group in groups {
                             tr data-key=(group.id) {
                                 td.lead-c data-th=(words.name) {
-                                    a href=(Place::Group(group.id.clone()).path()) { b { (group.name) } }
+                                    a href=(PermissionsPage::Group(group.id.clone()).path()) { b { (group.name) } }
                                 }
                                 td data-th=(words.users_panel) { (group.users.join(", ")) }
                                 td data-th=(words.comment) { (group.comment.as_deref().unwrap_or_default()) }
@@ -47,38 +48,38 @@ pub(super) fn panel(view: &View, groups: &[Group], refused: Option<&Refused>) ->
                     }
                 }
             }
-            @if may_modify(view) { (draft.folded(words.add_group, &fields, words.add_it)) }
+            @if may_modify(view) { (draft.collapsible(words.add_group, &fields, words.add_it)) }
         }
     }
 }
 
 /// Renders the page of the group with this id or name.
-pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Response {
-    let groups = view.listed(ListGroups {}).await;
+pub(super) async fn page(view: &View, id: &str, refused: Option<&RejectedForm>) -> Response {
+    let groups = view.visible_items(ListGroups {}).await;
     let Some(group) = groups.iter().find(|group| group.id == id || group.name == id) else {
-        return view.failed(&ApiError::new(ErrorCode::NotFound, "there is no such group"));
+        return view.error_page(&ApiError::new(ErrorCode::NotFound, "there is no such group"));
     };
-    let (words, place) = (&view.words().permissions, Place::Group(group.id.clone()));
-    let users = view.listed(ListUsers {}).await;
-    let mut granted = view.listed(ListGrants {}).await;
+    let (words, place) = (&view.messages().permissions, PermissionsPage::Group(group.id.clone()));
+    let users = view.visible_items(ListUsers {}).await;
+    let mut granted = view.visible_items(ListGrants {}).await;
     granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
-    let draft = Draft::new("set-group", &place, refused);
-    let line = |now| Line { now, ..Line::default() };
+    let draft = FormRenderer::new("set-group", &place, refused);
+    let line = |now| TextInput { now, ..TextInput::default() };
     let fields = html! {
-        (draft.line("name", words.name, &Line { is_required: true, ..line(&group.name) }))
-        (draft.line("comment", words.comment, &line(group.comment.as_deref().unwrap_or_default())))
+        (draft.text_input("name", words.name, &TextInput { is_required: true, ..line(&group.name) }))
+        (draft.text_input("comment", words.comment, &line(group.comment.as_deref().unwrap_or_default())))
     };
     let panels = html! {
         (members(view, &place, group, &users, refused))
-        (nested(view, &place, group, &groups, refused))
+        (nested_groups(view, &place, group, &groups, refused))
         (grants::panel(view, &place, &granted, refused).await)
         @if may_modify(view) {
-            section.panel { (draft.folded(words.set_details, &fields, words.save)) }
+            section.panel { (draft.collapsible(words.set_details, &fields, words.save)) }
         }
         (choices::paths(view).await)
     };
     let content = html! {
-        (crumbs(view))
+        (breadcrumbs(view))
         header.head {
             div {
                 h1 { (group.name) }
@@ -88,24 +89,24 @@ pub(super) async fn page(view: &View, id: &str, refused: Option<&Refused>) -> Re
                 }
             }
             @if may_modify(view) {
-                div.acts { (place.ask("remove-group", &group.id, words.remove)) }
+                div.acts { (place.confirm_link("remove-group", &group.id, words.remove)) }
             }
         }
-        div.stack { (aside(refused)) (panels) }
+        div.stack { (unshown_error(refused)) (panels) }
     };
     let error = refused.map(|refused| &refused.error);
-    answering(error, view.framed(&group.name, "rights", None, &content))
+    with_error_status(error, view.page_with_sidebar(&group.name, "rights", None, &content))
 }
 
 fn members(
     view: &View,
-    place: &Place,
+    place: &PermissionsPage,
     group: &Group,
     users: &[User],
-    refused: Option<&Refused>,
+    refused: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.words().permissions;
-    let (may, draft) = (may_modify(view), Draft::new("join", place, refused));
+    let words = &view.messages().permissions;
+    let (may, draft) = (may_modify(view), FormRenderer::new("join", place, refused));
     let is_direct = |user: &User| user.groups.contains(&group.name);
     let inside = users.iter().filter(|user| group.users.contains(&user.name));
     let outside = users.iter().filter(|user| !is_direct(user));
@@ -119,10 +120,10 @@ fn members(
                     tbody {
                         @for user in inside {
                             tr data-key=(user.id) {
-                                td.lead-c { a href=(Place::User(user.id.clone()).path()) { b { (user.name) } } }
+                                td.lead-c { a href=(PermissionsPage::User(user.id.clone()).path()) { b { (user.name) } } }
                                 td { @if !is_direct(user) { span.soft { (words.through_group) } } }
                                 td.num {
-                                    @if may && is_direct(user) { (place.act("quit", &user.id, words.take_out)) }
+                                    @if may && is_direct(user) { (place.action_button("quit", &user.id, words.take_out)) }
                                 }
                             }
                         }
@@ -130,22 +131,22 @@ fn members(
                 }
             }
             @if may && outside.peek().is_some() {
-                (draft.folded(words.put_user, &draft.select("id", words.user, words.choose, outside), words.add_it))
+                (draft.collapsible(words.put_user, &draft.select("id", words.user, words.choose, outside), words.add_it))
             }
         }
     }
 }
 
 /// Renders the nested groups, whose users also belong to this group.
-fn nested(
+fn nested_groups(
     view: &View,
-    place: &Place,
+    place: &PermissionsPage,
     group: &Group,
     groups: &[Group],
-    refused: Option<&Refused>,
+    refused: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.words().permissions;
-    let (may, draft) = (may_modify(view), Draft::new("nest", place, refused));
+    let words = &view.messages().permissions;
+    let (may, draft) = (may_modify(view), FormRenderer::new("nest", place, refused));
     let others = groups.iter().filter(|other| other.id != group.id);
     let (inside, outside): (Vec<&Group>, Vec<&Group>) =
         others.partition(|other| other.groups.contains(&group.name));
@@ -161,15 +162,15 @@ fn nested(
                         tbody {
                             @for other in inside {
                                 tr data-key=(other.id) {
-                                    td.lead-c { a href=(Place::Group(other.id.clone()).path()) { b { (other.name) } } }
-                                    td.num { @if may { (place.act("unnest", &other.id, words.take_out)) } }
+                                    td.lead-c { a href=(PermissionsPage::Group(other.id.clone()).path()) { b { (other.name) } } }
+                                    td.num { @if may { (place.action_button("unnest", &other.id, words.take_out)) } }
                                 }
                             }
                         }
                     }
                 }
                 @if may_add {
-                    (draft.folded(words.put_group, &draft.select("id", words.group, words.choose, outside), words.add_it))
+                    (draft.collapsible(words.put_group, &draft.select("id", words.group, words.choose, outside), words.add_it))
                 }
             }
         }
@@ -177,12 +178,12 @@ fn nested(
 }
 
 /// Builds the confirmation for removing a group.
-pub(super) fn removing(view: &View, group: &Group) -> Doubt {
-    let words = &view.words().permissions;
+pub(super) fn confirm_removal(view: &View, group: &Group) -> AccessConfirmation {
+    let words = &view.messages().permissions;
     let title = (words.remove_title)(&group.name);
     let means = html! {
         p { (words.remove_group_means) }
         @if !group.users.is_empty() { dl.kv { dt { (words.users_panel) } dd { (group.users.join(", ")) } } }
     };
-    Doubt { means, button: title.clone(), title, trial: None }
+    AccessConfirmation { explanation: means, button: title.clone(), title, trial: None }
 }

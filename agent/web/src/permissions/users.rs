@@ -4,9 +4,9 @@ use maud::{Markup, html};
 use peerage_api::access::{Group, User};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::asking::Doubt;
-use super::draft::{Draft, Line, Refused};
-use super::place::Place;
+use super::confirm::AccessConfirmation;
+use super::draft::{FormRenderer, RejectedForm, TextInput};
+use super::return_to::PermissionsPage;
 use crate::view::View;
 
 /// Renders the panel of all users that the caller may see.
@@ -14,10 +14,10 @@ pub(super) fn panel(
     view: &View,
     users: &[User],
     groups: &[Group],
-    refused: Option<&Refused>,
+    refused: Option<&RejectedForm>,
 ) -> Markup {
-    let words = &view.words().permissions;
-    let may_add = view.why_not(Verb::modify(Area::Access).on(Resource::Access)).is_none();
+    let words = &view.messages().permissions;
+    let may_add = view.denial_reason(Verb::modify(Area::Access).on(Resource::Access)).is_none();
     html! {
         section.panel {
             header { h2 { (words.users_panel) } }
@@ -29,23 +29,23 @@ pub(super) fn panel(
                         @for user in users {
                             tr data-key=(user.id) {
                                 td.lead-c data-th=(words.name) {
-                                    a href=(Place::User(user.id.clone()).path()) { b { (user.name) } }
+                                    a href=(PermissionsPage::User(user.id.clone()).path()) { b { (user.name) } }
                                 }
                                 td data-th=(words.groups) { (user.groups.join(", ")) }
-                                td data-th=(words.standing) { (standing(view, user)) }
+                                td data-th=(words.standing) { (account_status(view, user)) }
                             }
                         }
                     }
                 }
             }
-            @if may_add { (adding(view, groups, refused)) }
+            @if may_add { (add_form(view, groups, refused)) }
         }
     }
 }
 
 /// Renders whether a user can sign in.
-pub(super) fn standing(view: &View, user: &User) -> Markup {
-    let words = &view.words().permissions;
+pub(super) fn account_status(view: &View, user: &User) -> Markup {
+    let words = &view.messages().permissions;
     html! {
         @if !user.enabled { span.s.refuses { (words.disabled) } }
         @else if !user.password { span.soft { (words.no_password) } }
@@ -53,21 +53,27 @@ pub(super) fn standing(view: &View, user: &User) -> Markup {
     }
 }
 
-fn adding(view: &View, groups: &[Group], refused: Option<&Refused>) -> Markup {
-    let (words, draft) = (&view.words().permissions, Draft::new("user", &Place::All, refused));
-    let name = Line { example: "ada", is_required: true, ..Line::default() };
+fn add_form(view: &View, groups: &[Group], refused: Option<&RejectedForm>) -> Markup {
+    let (words, draft) =
+        (&view.messages().permissions, FormRenderer::new("user", &PermissionsPage::All, refused));
+    let name = TextInput { example: "ada", is_required: true, ..TextInput::default() };
     let groups = groups.iter().map(|group| (group.id.as_str(), group.name.as_str()));
     let fields = html! {
-        (draft.line("name", words.name, &name))
+        (draft.text_input("name", words.name, &name))
         (draft.password("password", words.password, words.password_help, "new-password"))
-        @if groups.len() > 0 { (draft.boxes("groups", words.groups, groups, |_| false)) }
+        @if groups.len() > 0 { (draft.checkboxes("groups", words.groups, groups, |_| false)) }
     };
-    draft.folded(words.add_user, &fields, words.add_it)
+    draft.collapsible(words.add_user, &fields, words.add_it)
 }
 
 /// Builds the confirmation for removing a user.
-pub(super) fn removing(view: &View, user: &User) -> Doubt {
-    let words = &view.words().permissions;
+pub(super) fn confirm_removal(view: &View, user: &User) -> AccessConfirmation {
+    let words = &view.messages().permissions;
     let title = (words.remove_title)(&user.name);
-    Doubt { means: html! { p { (words.remove_means) } }, button: title.clone(), title, trial: None }
+    AccessConfirmation {
+        explanation: html! { p { (words.remove_means) } },
+        button: title.clone(),
+        title,
+        trial: None,
+    }
 }

@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, Listed, Method, Operation, Span, Whole};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Span};
 
 /// Lists the grants visible to the caller, default grants first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -69,7 +69,7 @@ pub struct AddGrant {
     /// The path, such as `/` or `/settings/storage`.
     pub path: String,
     /// Whether the grant also applies below the path.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub propagate: bool,
     /// Time until the grant expires; `None` for never.
     #[serde(default)]
@@ -82,12 +82,12 @@ pub struct AddGrant {
     pub forbid: bool,
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
 impl Operation for AddGrant {
-    type Answer = Whole<Grant>;
+    type Answer = JsonResponse<Grant>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/grants";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -110,7 +110,7 @@ pub struct RemoveGrant {
 }
 
 impl Operation for RemoveGrant {
-    type Answer = Whole<Grant>;
+    type Answer = JsonResponse<Grant>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/grants/{id}";
     const VERB: Verb = Verb::modify(Area::Access);

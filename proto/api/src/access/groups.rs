@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Gone;
-use crate::{Item, Listed, Method, Operation, Whole};
+use crate::{Item, JsonResponse, Listed, Method, Operation};
 
 /// Lists the groups, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,7 +58,7 @@ pub struct AddGroup {
 }
 
 impl Operation for AddGroup {
-    type Answer = Whole<Group>;
+    type Answer = JsonResponse<Group>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/groups";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -85,7 +85,7 @@ pub struct SetGroup {
 }
 
 impl Operation for SetGroup {
-    type Answer = Whole<Group>;
+    type Answer = JsonResponse<Group>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/groups/{group}";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -104,7 +104,7 @@ pub struct RemoveGroup {
 }
 
 impl Operation for RemoveGroup {
-    type Answer = Whole<Gone>;
+    type Answer = JsonResponse<Gone>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/groups/{group}";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -153,7 +153,7 @@ impl Item for Role {
 
 /// Example privileges for the OpenAPI schema. A list literal in the attribute would need a
 /// non-default feature of syn.
-const SOME_RIGHTS: [&str; 1] = ["settings.modify"];
+const EXAMPLE_RIGHTS: [&str; 1] = ["settings.modify"];
 
 /// Adds a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -165,12 +165,12 @@ pub struct AddRole {
     /// A description of the role.
     pub comment: Option<String>,
     /// The role's privileges, such as `settings.modify`.
-    #[schemars(example = SOME_RIGHTS)]
+    #[schemars(example = EXAMPLE_RIGHTS)]
     pub rights: Vec<String>,
 }
 
 impl Operation for AddRole {
-    type Answer = Whole<Role>;
+    type Answer = JsonResponse<Role>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/roles";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -195,7 +195,7 @@ pub struct SetRole {
 }
 
 impl Operation for SetRole {
-    type Answer = Whole<Role>;
+    type Answer = JsonResponse<Role>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/roles/{role}";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -214,7 +214,7 @@ pub struct RemoveRole {
 }
 
 impl Operation for RemoveRole {
-    type Answer = Whole<Gone>;
+    type Answer = JsonResponse<Gone>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/roles/{role}";
     const VERB: Verb = Verb::modify(Area::Access);

@@ -1,24 +1,24 @@
 //! Access control operations: users, groups, roles, grants, tokens and sessions. Requests accept
 //! either a display name or an id.
 
-mod codes;
 mod grants;
 mod groups;
 mod sessions;
 mod tokens;
+mod totp;
 mod users;
 
-pub use codes::{CodesOfUser, SetCodes};
 pub use grants::{AddGrant, Grant, ListGrants, RemoveGrant};
 pub use groups::{
     AddGroup, AddRole, Group, ListGroups, ListRoles, RemoveGroup, RemoveRole, Role, SetGroup,
     SetRole,
 };
 pub use sessions::{
-    EndSession, GetSelf, Held, LinkMade, ListSessions, MakeLink, Myself, Session, SignOut,
-    SignedOut,
+    CallerInfo, EndSession, GetSelf, HeldPrivilege, LinkMade, ListSessions, MakeLink, Session,
+    SignOut, SignedOut,
 };
 pub use tokens::{CreateToken, CreatedToken, ListTokens, RevokeToken, Token};
+pub use totp::{SetTotp, TotpStatus};
 pub use users::{
     AddUser, CanUser, ChangePassword, ListUsers, PasswordChanged, RemoveUser, SetPassword, SetUser,
     User, Verdict,

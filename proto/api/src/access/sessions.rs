@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, Listed, Method, Operation, Whole};
+use crate::{Item, JsonResponse, Listed, Method, Operation};
 
 /// Returns the caller's identity and privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -12,7 +12,7 @@ use crate::{Item, Listed, Method, Operation, Whole};
 pub struct GetSelf {}
 
 impl Operation for GetSelf {
-    type Answer = Whole<Myself>;
+    type Answer = JsonResponse<CallerInfo>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "self";
     const VERB: Verb = Verb::audit(Area::Access);
@@ -24,7 +24,8 @@ impl Operation for GetSelf {
 
 /// The caller's identity and privileges.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Myself {
+#[schemars(rename = "Myself")]
+pub struct CallerInfo {
     /// The caller's name.
     pub name: String,
     /// How the caller authenticated: `socket`, `session` (a sign-in link), `session NODE`,
@@ -36,12 +37,13 @@ pub struct Myself {
     #[serde(default)]
     pub codes: Option<u32>,
     /// The caller's privileges.
-    pub rights: Vec<Held>,
+    pub rights: Vec<HeldPrivilege>,
 }
 
 /// A privilege that the caller holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Held {
+#[schemars(rename = "Held")]
+pub struct HeldPrivilege {
     /// The privilege, such as `settings.modify`.
     pub right: String,
     /// Whether it applies to all paths rather than only some.
@@ -56,7 +58,7 @@ pub struct Held {
 pub struct MakeLink {}
 
 impl Operation for MakeLink {
-    type Answer = Whole<LinkMade>;
+    type Answer = JsonResponse<LinkMade>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ui";
     const VERB: Verb = Verb::KEYS;
@@ -147,7 +149,7 @@ pub struct EndSession {
 }
 
 impl Operation for EndSession {
-    type Answer = Whole<Session>;
+    type Answer = JsonResponse<Session>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/sessions/{id}";
     const VERB: Verb = Verb::KEYS;
@@ -166,7 +168,7 @@ pub struct SignOut {
 }
 
 impl Operation for SignOut {
-    type Answer = Whole<SignedOut>;
+    type Answer = JsonResponse<SignedOut>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/sign-out";
     const VERB: Verb = Verb::KEYS;

@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, Listed, Method, Operation, Span, Whole};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Span};
 
 /// Lists the tokens that the caller may see, without their secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -77,7 +77,7 @@ impl std::fmt::Debug for CreateToken {
 }
 
 impl Operation for CreateToken {
-    type Answer = Whole<CreatedToken>;
+    type Answer = JsonResponse<CreatedToken>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/tokens";
     const VERB: Verb = Verb::KEYS;
@@ -112,7 +112,7 @@ pub struct RevokeToken {
 }
 
 impl Operation for RevokeToken {
-    type Answer = Whole<Token>;
+    type Answer = JsonResponse<Token>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/tokens/{token}";
     const VERB: Verb = Verb::KEYS;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Gone;
 use super::Token;
-use crate::{Item, Listed, Method, Operation, Span, Whole};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Span};
 
 /// Lists the users visible to the caller, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -74,7 +74,7 @@ pub struct AddUser {
 }
 
 impl Operation for AddUser {
-    type Answer = Whole<User>;
+    type Answer = JsonResponse<User>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -113,7 +113,7 @@ pub struct SetUser {
 }
 
 impl Operation for SetUser {
-    type Answer = Whole<User>;
+    type Answer = JsonResponse<User>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/users/{user}";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -139,7 +139,7 @@ pub struct RemoveUser {
 }
 
 impl Operation for RemoveUser {
-    type Answer = Whole<Gone>;
+    type Answer = JsonResponse<Gone>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/users/{user}";
     const VERB: Verb = Verb::modify(Area::Access);
@@ -174,7 +174,7 @@ impl std::fmt::Debug for ChangePassword {
 }
 
 impl Operation for ChangePassword {
-    type Answer = Whole<PasswordChanged>;
+    type Answer = JsonResponse<PasswordChanged>;
     const METHOD: Method = SetPassword::METHOD;
     const PATH: &'static str = SetPassword::PATH;
     const VERB: Verb = SetPassword::VERB;
@@ -220,7 +220,7 @@ impl std::fmt::Debug for SetPassword {
 }
 
 impl Operation for SetPassword {
-    type Answer = Whole<User>;
+    type Answer = JsonResponse<User>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/password";
     const VERB: Verb = Verb::KEYS;
@@ -245,7 +245,7 @@ pub struct CanUser {
 }
 
 impl Operation for CanUser {
-    type Answer = Whole<Verdict>;
+    type Answer = JsonResponse<Verdict>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/users/{user}/can";
     const VERB: Verb = Verb::audit(Area::Access);

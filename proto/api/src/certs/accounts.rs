@@ -6,8 +6,8 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CA_PATIENCE, Dropped};
-use crate::{Item, Listed, Method, Operation, Whole};
+use super::{CA_TIMEOUT, Dropped};
+use crate::{Item, JsonResponse, Listed, Method, Operation};
 
 /// Lists the ACME accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,7 +34,7 @@ pub struct GetAccount {
 }
 
 impl Operation for GetAccount {
-    type Answer = Whole<AcmeAccount>;
+    type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "acme/accounts/{name}";
     const VERB: Verb = Verb::audit(Area::Cert);
@@ -66,7 +66,7 @@ pub struct AddAccount {
 }
 
 impl Operation for AddAccount {
-    type Answer = Whole<AcmeAccount>;
+    type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -76,7 +76,7 @@ impl Operation for AddAccount {
     }
 
     fn patience(&self) -> Duration {
-        CA_PATIENCE
+        CA_TIMEOUT
     }
 }
 
@@ -91,7 +91,7 @@ pub struct UpdateAccount {
 }
 
 impl Operation for UpdateAccount {
-    type Answer = Whole<AcmeAccount>;
+    type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "acme/accounts/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -101,7 +101,7 @@ impl Operation for UpdateAccount {
     }
 
     fn patience(&self) -> Duration {
-        CA_PATIENCE
+        CA_TIMEOUT
     }
 }
 
@@ -115,7 +115,7 @@ pub struct RolloverAccount {
 }
 
 impl Operation for RolloverAccount {
-    type Answer = Whole<AcmeAccount>;
+    type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}/rollover";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -125,7 +125,7 @@ impl Operation for RolloverAccount {
     }
 
     fn patience(&self) -> Duration {
-        CA_PATIENCE
+        CA_TIMEOUT
     }
 }
 
@@ -139,7 +139,7 @@ pub struct DeactivateAccount {
 }
 
 impl Operation for DeactivateAccount {
-    type Answer = Whole<AcmeAccount>;
+    type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}/deactivate";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -149,7 +149,7 @@ impl Operation for DeactivateAccount {
     }
 
     fn patience(&self) -> Duration {
-        CA_PATIENCE
+        CA_TIMEOUT
     }
 }
 
@@ -162,7 +162,7 @@ pub struct RemoveAccount {
 }
 
 impl Operation for RemoveAccount {
-    type Answer = Whole<Dropped>;
+    type Answer = JsonResponse<Dropped>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "acme/accounts/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);

@@ -4,7 +4,7 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Method, Operation, Whole};
+use crate::{JsonResponse, Method, Operation};
 
 /// Shows the internal CA, with the root certificates to trust.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -12,7 +12,7 @@ use crate::{Method, Operation, Whole};
 pub struct GetCa {}
 
 impl Operation for GetCa {
-    type Answer = Whole<Ca>;
+    type Answer = JsonResponse<Ca>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "ca";
     const VERB: Verb = Verb::audit(Area::Cert);
@@ -35,7 +35,7 @@ pub struct InitCa {
 }
 
 impl Operation for InitCa {
-    type Answer = Whole<Ca>;
+    type Answer = JsonResponse<Ca>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ca";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -58,7 +58,7 @@ pub struct RotateCa {
 }
 
 impl Operation for RotateCa {
-    type Answer = Whole<Ca>;
+    type Answer = JsonResponse<Ca>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ca/rotate";
     const VERB: Verb = Verb::modify(Area::Cert);

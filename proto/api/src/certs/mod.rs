@@ -5,7 +5,7 @@ mod ca;
 mod orders;
 mod plugins;
 mod report;
-mod standing;
+mod status;
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ pub use orders::{
 };
 pub use peerage_model::certs::{Cost, DIRECTORIES, Finding, Leaf, Limit, Plan, Step};
 pub use plugins::{AcmePlugin, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin};
-pub use standing::{Cert, CertInstance, CertState, Deployment};
+pub use status::{Cert, CertInstance, CertState, Deployment};
 
 /// Timeout for operations that wait for a CA or for DNS.
-pub const CA_PATIENCE: Duration = Duration::from_secs(180);
+pub const CA_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An account, a plugin or a certificate that was removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

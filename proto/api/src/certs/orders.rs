@@ -6,9 +6,9 @@ use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CA_PATIENCE, Cert, Dropped, Plan};
+use super::{CA_TIMEOUT, Cert, Dropped, Plan};
 use crate::settings::Fields;
-use crate::{Listed, Method, Operation, Whole};
+use crate::{JsonResponse, Listed, Method, Operation};
 
 /// Lists the certificates, soonest expiry first. Each includes only its instance in the worst
 /// state.
@@ -36,7 +36,7 @@ pub struct GetCert {
 }
 
 impl Operation for GetCert {
-    type Answer = Whole<Cert>;
+    type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "certs/{name}";
     const VERB: Verb = Verb::audit(Area::Cert);
@@ -60,7 +60,7 @@ pub struct SetCert {
 }
 
 impl Operation for SetCert {
-    type Answer = Whole<Cert>;
+    type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -83,7 +83,7 @@ pub struct PlanCert {
 }
 
 impl Operation for PlanCert {
-    type Answer = Whole<Plan>;
+    type Answer = JsonResponse<Plan>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/plan";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -107,7 +107,7 @@ pub struct OrderCert {
 }
 
 impl Operation for OrderCert {
-    type Answer = Whole<Cert>;
+    type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/order";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -131,7 +131,7 @@ pub struct RevokeCert {
 }
 
 impl Operation for RevokeCert {
-    type Answer = Whole<Cert>;
+    type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/revoke";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -141,7 +141,7 @@ impl Operation for RevokeCert {
     }
 
     fn patience(&self) -> Duration {
-        CA_PATIENCE
+        CA_TIMEOUT
     }
 }
 
@@ -161,7 +161,7 @@ pub struct ImportCert {
 }
 
 impl Operation for ImportCert {
-    type Answer = Whole<Cert>;
+    type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/import";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -180,7 +180,7 @@ pub struct RemoveCert {
 }
 
 impl Operation for RemoveCert {
-    type Answer = Whole<Dropped>;
+    type Answer = JsonResponse<Dropped>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "certs/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);

@@ -6,9 +6,9 @@ use peerage_model::access::{Area, Resource, Right, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CA_PATIENCE, Dropped, Finding};
+use super::{CA_TIMEOUT, Dropped, Finding};
 use crate::settings::Fields;
-use crate::{Item, Listed, Method, Operation, Whole};
+use crate::{Item, JsonResponse, Listed, Method, Operation};
 
 /// Lists the ACME plugins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,7 +39,7 @@ pub struct SetPlugin {
 }
 
 impl Operation for SetPlugin {
-    type Answer = Whole<AcmePlugin>;
+    type Answer = JsonResponse<AcmePlugin>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/plugins/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -61,7 +61,7 @@ pub struct TestPlugin {
 }
 
 impl Operation for TestPlugin {
-    type Answer = Whole<PluginTest>;
+    type Answer = JsonResponse<PluginTest>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/plugins/{name}/test";
     const VERB: Verb = Verb::modify(Area::Cert);
@@ -71,7 +71,7 @@ impl Operation for TestPlugin {
     }
 
     fn patience(&self) -> Duration {
-        CA_PATIENCE
+        CA_TIMEOUT
     }
 }
 
@@ -84,7 +84,7 @@ pub struct RemovePlugin {
 }
 
 impl Operation for RemovePlugin {
-    type Answer = Whole<Dropped>;
+    type Answer = JsonResponse<Dropped>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "acme/plugins/{name}";
     const VERB: Verb = Verb::modify(Area::Cert);

@@ -7,11 +7,11 @@ use peerage_model::guests::{Engine, Maintenance};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Method, Operation, Span, Whole};
+use crate::{JsonResponse, Method, Operation, Span};
 
 /// Client timeout for draining or resuming all guests of a node. The node continues after it
 /// expires.
-const PATIENCE: Duration = Duration::from_secs(24 * 3600);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Puts a node into maintenance and stops its guests one at a time. Requires `guest.power` on each
 /// guest. The drain continues if the caller disconnects.
@@ -38,7 +38,7 @@ pub struct DrainNode {
 }
 
 impl Operation for DrainNode {
-    type Answer = Whole<DrainReport>;
+    type Answer = JsonResponse<DrainReport>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/drain";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -48,7 +48,7 @@ impl Operation for DrainNode {
     }
 
     fn patience(&self) -> Duration {
-        PATIENCE
+        DRAIN_TIMEOUT
     }
 }
 
@@ -72,7 +72,7 @@ pub struct ResumeNode {
 }
 
 impl Operation for ResumeNode {
-    type Answer = Whole<DrainReport>;
+    type Answer = JsonResponse<DrainReport>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/resume";
     const VERB: Verb = Verb::modify(Area::Node);
@@ -82,7 +82,7 @@ impl Operation for ResumeNode {
     }
 
     fn patience(&self) -> Duration {
-        PATIENCE
+        DRAIN_TIMEOUT
     }
 }
 
@@ -139,7 +139,7 @@ pub enum StepOutcome {
 
 impl StepOutcome {
     /// Returns the serialized name of the outcome.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Planned => "planned",
             Self::Done => "done",

@@ -3,17 +3,17 @@
 //! A guest is identified by its node, its engine and its `key`: the name of a container or the id
 //! of a VM.
 
-mod looking;
+mod actions;
 mod maintenance;
-mod steering;
+mod query;
 
-pub use looking::{
+pub use actions::{PowerGuest, Powered, TagGuest, TagNode, Tagged};
+pub use maintenance::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
+pub use peerage_model::guests::{
+    Action, Engine, Health, Kind, Maintenance, Manager, ManagerKind, Moment, Phase,
+    PowerRequirement, State, Summary,
+};
+pub use query::{
     Branch, EngineStatus, GetGuest, GetTree, Guest, GuestChange, GuestDetail, GuestName, Holder,
     Host, ListGuests, Sample, WatchGuests, WhoHas,
 };
-pub use maintenance::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
-pub use peerage_model::guests::{
-    Action, Engine, Health, Kind, Maintenance, Manager, ManagerKind, Moment, Need, Phase, State,
-    Summary,
-};
-pub use steering::{PowerGuest, Powered, TagGuest, TagNode, Tagged};

@@ -26,7 +26,7 @@ impl Check {
         [Self::Seed, Self::Proof, Self::Clock, Self::Invitation, Self::Name, Self::WayBack];
 
     /// Returns the machine-readable name.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Seed => "seed",
             Self::Proof => "proof",

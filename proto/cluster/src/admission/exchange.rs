@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use peerage_crdt::sync::Seen;
+use peerage_crdt::sync::ProvenVector;
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::{InviteId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ const JOINERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Returns how long a ready joiner waits to be batched with others: 3 ms per member, at most one
 /// second.
-pub fn wait_for_joiners(members: usize) -> Duration {
+pub fn join_batch_delay(members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     JOINERS_WAIT_PER_MEMBER.saturating_mul(members).min(JOINERS_WAIT_MAX)
 }
@@ -41,7 +41,7 @@ pub enum JoinerFrame {
 pub enum MemberFrame {
     /// The join is rejected, with the reason. The last frame.
     #[serde(rename = "refused")]
-    Refused(#[serde(with = "super::refusal::sent")] Refusal),
+    Refused(#[serde(with = "super::refusal::wire_format")] Refusal),
     /// The member accepts the request so far; the state follows.
     #[serde(rename = "welcome")]
     Welcome {
@@ -57,7 +57,7 @@ pub enum MemberFrame {
     Floor(ByteBuf),
     /// The end of the state, with the member's version vector.
     #[serde(rename = "done")]
-    Done(Seen),
+    Done(ProvenVector),
     /// The joiner is a member now: these changes admit it. The last frame.
     #[serde(rename = "admitted")]
     Admitted(Vec<ByteBuf>),
@@ -65,7 +65,7 @@ pub enum MemberFrame {
 
 /// Asks another member, before an admission, how often an invitation has been used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UsesQuestion {
+pub struct InviteUsageRequest {
     /// The invitation.
     #[serde(rename = "i")]
     pub invite: InviteId,
@@ -74,9 +74,9 @@ pub struct UsesQuestion {
     pub joiner: NodeId,
 }
 
-/// The response to a [`UsesQuestion`].
+/// The response to a [`InviteUsageRequest`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UsesAnswer {
+pub struct InviteUsageResponse {
     /// The nodes admitted with the invitation, as far as the responder knows.
     #[serde(rename = "a", default)]
     pub admitted: Vec<NodeId>,
@@ -113,8 +113,8 @@ macro_rules! frame {
 
 frame!(JoinerFrame, super::verdict::REQUEST_BYTES_MAX);
 frame!(MemberFrame, peerage_crdt::sync::FRAME_BYTES_MAX);
-frame!(UsesQuestion, 256);
-frame!(UsesAnswer, 8 * 1024);
+frame!(InviteUsageRequest, 256);
+frame!(InviteUsageResponse, 8 * 1024);
 
 #[cfg(test)]
 mod tests {
@@ -124,18 +124,18 @@ mod tests {
 
     /// Simulates a rejection from a newer version whose reason this version does not know.
     #[test]
-    fn a_refusal_that_only_a_newer_version_knows_is_told_in_its_own_words() {
+    fn unknown_rejection_uses_its_fallback_message() {
         #[derive(Serialize)]
         enum Cause {
             Colour { wanted: String },
         }
         #[derive(Serialize)]
-        struct Sent {
+        struct WireRejection {
             c: ByteBuf,
-            t: Told,
+            t: WireFallback,
         }
         #[derive(Serialize)]
-        struct Told {
+        struct WireFallback {
             m: &'static str,
             h: &'static str,
             w: u8,
@@ -145,17 +145,23 @@ mod tests {
         #[derive(Serialize)]
         enum Newer {
             #[serde(rename = "refused")]
-            Refused(Sent),
+            Refused(WireRejection),
         }
         let cause = ByteBuf::from(codec::encode(&Cause::Colour { wanted: "blue".into() }));
-        let told = Told { m: "this node is green", h: "paint it blue", w: 4, p: true, later: None };
-        let frame = codec::encode(&Newer::Refused(Sent { c: cause, t: told }));
+        let fallback = WireFallback {
+            m: "this node is green",
+            h: "paint it blue",
+            w: 4,
+            p: true,
+            later: None,
+        };
+        let frame = codec::encode(&Newer::Refused(WireRejection { c: cause, t: fallback }));
         let MemberFrame::Refused(refusal) = MemberFrame::decode(&frame).unwrap() else {
             panic!("it is a refusal")
         };
         assert_eq!(refusal.to_string(), "this node is green");
         assert_eq!((refusal.hint().as_str(), refusal.weight()), ("paint it blue", 4));
-        assert!(refusal.may_pass());
+        assert!(refusal.is_transient());
         // A member forwards the rejection unchanged.
         let again = MemberFrame::Refused(refusal);
         assert_eq!(MemberFrame::decode(&again.encode()).unwrap(), again);
@@ -163,29 +169,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = JoinerFrame::decode(&bytes);
             let _ = MemberFrame::decode(&bytes);
-            let _ = UsesQuestion::decode(&bytes);
-            let _ = UsesAnswer::decode(&bytes);
+            let _ = InviteUsageRequest::decode(&bytes);
+            let _ = InviteUsageResponse::decode(&bytes);
         }
 
         #[test]
-        fn frames_read_back(text in ".*", bytes: Vec<u8>, revoked: bool) {
+        fn frames_round_trip(text in ".*", bytes: Vec<u8>, revoked: bool) {
             let frames = [
                 MemberFrame::Refused(Refusal::BadName(text.clone())),
                 MemberFrame::Welcome { member: text },
                 MemberFrame::Changes(vec![ByteBuf::from(bytes)]),
                 MemberFrame::Floor(ByteBuf::from(vec![7])),
-                MemberFrame::Done(Seen::default()),
+                MemberFrame::Done(ProvenVector::default()),
                 MemberFrame::Admitted(Vec::new()),
             ];
             for frame in frames {
                 prop_assert_eq!(MemberFrame::decode(&frame.encode()).unwrap(), frame);
             }
             prop_assert_eq!(JoinerFrame::decode(&JoinerFrame::Ready.encode()).unwrap(), JoinerFrame::Ready);
-            let answer = UsesAnswer { admitted: vec![NodeId([1; 32])], pending: Vec::new(), revoked };
-            prop_assert_eq!(UsesAnswer::decode(&answer.encode()).unwrap(), answer);
+            let answer = InviteUsageResponse { admitted: vec![NodeId([1; 32])], pending: Vec::new(), revoked };
+            prop_assert_eq!(InviteUsageResponse::decode(&answer.encode()).unwrap(), answer);
         }
     }
 }

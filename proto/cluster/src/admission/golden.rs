@@ -1,16 +1,16 @@
 //! Golden test for the join protocol's frames, as encoded by the first version.
 
-use peerage_crdt::sync::Seen;
-use peerage_types::codec::golden::{Sample, holds};
+use peerage_crdt::sync::ProvenVector;
+use peerage_types::codec::golden::{Sample, assert_golden};
 use peerage_types::id::{InviteId, NodeId};
 use serde_bytes::ByteBuf;
 
-use super::exchange::{JoinerFrame, MemberFrame, UsesAnswer, UsesQuestion};
+use super::exchange::{InviteUsageRequest, InviteUsageResponse, JoinerFrame, MemberFrame};
 use super::refusal::Refusal;
 use super::verdict::JoinRequest;
 
 #[test]
-fn what_is_said_when_a_node_joins_stays_as_it_is() {
+fn join_frames_match_golden_file() {
     let request = JoinRequest {
         terms: vec![1; 3],
         terms_signature: vec![2; 64],
@@ -26,13 +26,13 @@ fn what_is_said_when_a_node_joins_stays_as_it_is() {
     };
     let joiner = |name, frame| Sample::of(name, frame, JoinerFrame::encode, JoinerFrame::decode);
     let member = |name, frame| Sample::of(name, frame, MemberFrame::encode, MemberFrame::decode);
-    let question = UsesQuestion { invite: InviteId([7; 32]), joiner: NodeId([8; 32]) };
-    let answer = UsesAnswer {
+    let question = InviteUsageRequest { invite: InviteId([7; 32]), joiner: NodeId([8; 32]) };
+    let answer = InviteUsageResponse {
         admitted: vec![NodeId([9; 32])],
         pending: vec![NodeId([10; 32])],
         revoked: true,
     };
-    holds(
+    assert_golden(
         include_str!("golden.txt"),
         &[
             joiner("request", JoinerFrame::Request(request)),
@@ -41,10 +41,15 @@ fn what_is_said_when_a_node_joins_stays_as_it_is() {
             member("welcome", MemberFrame::Welcome { member: "pve-1".into() }),
             member("changes", MemberFrame::Changes(vec![ByteBuf::from([1, 2])])),
             member("floor", MemberFrame::Floor(ByteBuf::from([3]))),
-            member("done", MemberFrame::Done(Seen::default())),
+            member("done", MemberFrame::Done(ProvenVector::default())),
             member("admitted", MemberFrame::Admitted(vec![ByteBuf::from([4])])),
-            Sample::of("question", question, UsesQuestion::encode, UsesQuestion::decode),
-            Sample::of("answer", answer, UsesAnswer::encode, UsesAnswer::decode),
+            Sample::of(
+                "question",
+                question,
+                InviteUsageRequest::encode,
+                InviteUsageRequest::decode,
+            ),
+            Sample::of("answer", answer, InviteUsageResponse::encode, InviteUsageResponse::decode),
         ],
     );
 }

@@ -1,11 +1,11 @@
 //! Reasons for rejecting a join, each with a machine-readable code and a hint for the operator.
 
 use peerage_types::address::Address;
-use peerage_types::skew::Off;
+use peerage_types::skew::ClockOffset;
 use serde::{Deserialize, Serialize};
 
 /// The weight of a rejection that every member would repeat.
-const FINAL: u8 = 9;
+const FINAL_WEIGHT: u8 = 9;
 
 /// The reason why a join was rejected. Neither side has changed its state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub enum Refusal {
     #[error("the Join Information was altered, or its secret is wrong")]
     NotProven,
     /// The seed belongs to another cluster, or to none.
-    #[error("wrong cluster: the Join Information is for {wanted}, the node that answered {}", elsewhere(.found.as_deref(), .ended.as_deref()))]
+    #[error("wrong cluster: the Join Information is for {wanted}, the node that answered {}", describe_other_cluster(.found.as_deref(), .ended.as_deref()))]
     WrongDataCenter {
         /// The cluster name in the invitation.
         wanted: String,
@@ -118,7 +118,7 @@ pub enum Refusal {
     #[error("{0}")]
     BadName(String),
     /// The clocks of the joiner and the seed differ too much.
-    #[error("this node's clock is {} that of {member}", Off(*.ahead_ms))]
+    #[error("this node's clock is {} that of {member}", ClockOffset(*.ahead_ms))]
     ClockOff {
         /// How far the joiner's clock is ahead, in milliseconds.
         ahead_ms: i64,
@@ -127,7 +127,7 @@ pub enum Refusal {
     },
     /// The seed's clock is known to be wrong. It rejects writes until that is fixed, so it cannot
     /// admit nodes.
-    #[error("the clock of {member} itself is {} the median of {peers} other nodes, and it admits nobody until it is right", Off(*.ahead_ms))]
+    #[error("the clock of {member} itself is {} the median of {peers} other nodes, and it admits nobody until it is right", ClockOffset(*.ahead_ms))]
     SeedClockOff {
         /// The seed's name.
         member: String,
@@ -147,7 +147,9 @@ pub enum Refusal {
         place: String,
     },
     /// The node with the joiner's key was removed from the cluster.
-    #[error("this node was removed from the cluster by {who} on {by}, and its key cannot join again")]
+    #[error(
+        "this node was removed from the cluster by {who} on {by}, and its key cannot join again"
+    )]
     Removed {
         /// The member on which the removal was requested.
         by: String,
@@ -181,12 +183,12 @@ pub enum Refusal {
     Busy(String),
     /// A reason from a newer version that this version does not know, as described by the seed.
     #[error("{}", .0.message)]
-    Other(Told),
+    Other(RefusalFallback),
 }
 
 /// A description sent with every rejection, for joiners whose version does not know the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct RefusalFallback {
     /// The error message.
     #[serde(rename = "m")]
     message: String,
@@ -196,7 +198,7 @@ pub struct Told {
     /// The value of [`Refusal::weight`].
     #[serde(rename = "w")]
     weight: u8,
-    /// The value of [`Refusal::may_pass`].
+    /// The value of [`Refusal::is_transient`].
     #[serde(rename = "p")]
     may_pass: bool,
 }
@@ -204,8 +206,8 @@ pub struct Told {
 impl Refusal {
     /// Whether another member might still admit the joiner, because the cause lies with this seed
     /// or depends on its clock, which may be wrong.
-    pub fn is_of_this_member(&self) -> bool {
-        self.weight() < FINAL
+    pub fn is_seed_specific(&self) -> bool {
+        self.weight() < FINAL_WEIGHT
     }
 
     /// Ranks this rejection against those of other seeds. If no seed admits the joiner, the
@@ -224,13 +226,13 @@ impl Refusal {
             Self::Expired { .. } => 6,
             Self::MaybeGone { .. } => 7,
             Self::Issuer { removed: true, .. } => 8,
-            Self::Other(told) => told.weight.min(FINAL),
-            _ => FINAL,
+            Self::Other(fallback) => fallback.weight.min(FINAL_WEIGHT),
+            _ => FINAL_WEIGHT,
         }
     }
 
     /// Whether the same request may succeed later without any action on the joiner's host.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Busy(_)
             | Self::IssuerSilent { .. }
@@ -241,7 +243,7 @@ impl Refusal {
             | Self::SeedClockOff { .. }
             | Self::Unreachable { .. }
             | Self::MaybeGone { .. } => true,
-            Self::Other(told) => told.may_pass,
+            Self::Other(fallback) => fallback.may_pass,
             _ => false,
         }
     }
@@ -368,50 +370,51 @@ impl Refusal {
                 )
             }
             Self::Busy(_) => "paste the same string again".into(),
-            Self::Other(told) => told.hint.clone(),
+            Self::Other(fallback) => fallback.hint.clone(),
         }
     }
 }
 
 /// Wire format of a rejection: the separately encoded reason, plus a fallback description.
-pub(super) mod sent {
+pub(super) mod wire_format {
     use peerage_types::codec;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use serde_bytes::ByteBuf;
 
-    use super::{Refusal, Told};
+    use super::{Refusal, RefusalFallback};
 
     #[derive(Serialize, Deserialize)]
-    struct Sent {
+    struct EncodedRefusal {
         #[serde(rename = "c")]
         cause: ByteBuf,
         #[serde(rename = "t")]
-        told: Told,
+        told: RefusalFallback,
     }
 
     pub(in crate::admission) fn serialize<S: Serializer>(
         refusal: &Refusal,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        let told = Told {
+        let fallback = RefusalFallback {
             message: refusal.to_string(),
             hint: refusal.hint(),
             weight: refusal.weight(),
-            may_pass: refusal.may_pass(),
+            may_pass: refusal.is_transient(),
         };
-        Sent { cause: ByteBuf::from(codec::encode(refusal)), told }.serialize(serializer)
+        EncodedRefusal { cause: ByteBuf::from(codec::encode(refusal)), told: fallback }
+            .serialize(serializer)
     }
 
     pub(in crate::admission) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Refusal, D::Error> {
-        let Sent { cause, told } = Sent::deserialize(deserializer)?;
-        Ok(codec::decode(&cause, cause.len()).unwrap_or(Refusal::Other(told)))
+        let EncodedRefusal { cause, told: fallback } = EncodedRefusal::deserialize(deserializer)?;
+        Ok(codec::decode(&cause, cause.len()).unwrap_or(Refusal::Other(fallback)))
     }
 }
 
 /// Describes which cluster the seed belongs to, if it is not the invitation's.
-fn elsewhere(found: Option<&str>, ended: Option<&str>) -> String {
+fn describe_other_cluster(found: Option<&str>, ended: Option<&str>) -> String {
     match (ended, found) {
         (Some(ended), None) => format!("{ended}, and belongs to none now"),
         (Some(ended), Some(name)) => format!("{ended}, and belongs to {name} now"),

@@ -1,6 +1,6 @@
 //! The join request and its validation by the seed.
 //!
-//! Validation is a pure function of the roster, the request and the time. Between [`judge`] and the
+//! Validation is a pure function of the roster, the request and the time. Between [`validate_join`] and the
 //! admission, the agent checks what needs I/O: how many admissions other members have in progress,
 //! and whether the joiner can be dialled back.
 
@@ -11,13 +11,13 @@ use peerage_types::codec;
 use peerage_types::id::{DataCenterId, InviteId, NodeId};
 use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
 use peerage_types::skew::{ClockOff, Estimate};
-use peerage_types::time::HowLong;
+use peerage_types::time::HumanDuration;
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
 
 use super::refusal::Refusal;
 use crate::invitation::{Invitation, Terms};
-use crate::roster::{ADDRESSES_MAX, NodeName, Roster, Standing};
+use crate::roster::{ADDRESSES_MAX, MembershipState, NodeName, Roster};
 
 /// Maximum clock difference between a joiner and the seed.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ pub struct JoinRequest {
 
 /// The data signed by the join proof.
 #[derive(Serialize)]
-struct Proven<'a> {
+struct JoinProofPayload<'a> {
     invite: InviteId,
     datacenter: DataCenterId,
     joiner: NodeId,
@@ -75,9 +75,9 @@ struct Proven<'a> {
     binding: &'a [u8],
 }
 
-fn proven(terms: &Terms, joiner: NodeId, name: &str, binding: &Binding) -> Vec<u8> {
+fn proof_payload(terms: &Terms, joiner: NodeId, name: &str, binding: &Binding) -> Vec<u8> {
     let (invite, datacenter) = (terms.invite, terms.datacenter);
-    codec::encode(&Proven { invite, datacenter, joiner, name, binding })
+    codec::encode(&JoinProofPayload { invite, datacenter, joiner, name, binding })
 }
 
 /// Signs a proof that the joiner holds the invitation's secret, valid for one connection and one
@@ -89,12 +89,12 @@ pub fn prove(
     name: &str,
     binding: &Binding,
 ) -> [u8; SIGNATURE_LEN] {
-    key.sign(Domain::Joining, &proven(terms, joiner, name, binding))
+    key.sign(Domain::Joining, &proof_payload(terms, joiner, name, binding))
 }
 
-/// A request that passed [`judge`].
+/// A request that passed [`validate_join`].
 #[derive(Debug, Clone, PartialEq)]
-pub struct Judged {
+pub struct ValidatedJoin {
     /// The invitation.
     pub terms: Terms,
     /// The name that the joiner gets.
@@ -109,7 +109,7 @@ pub struct Judged {
 
 /// The state of the seed that validates a join request.
 #[derive(Debug, Clone)]
-pub struct Judge<'a> {
+pub struct JoinValidator<'a> {
     /// The seed's ID.
     pub me: NodeId,
     /// The seed's name.
@@ -132,14 +132,14 @@ pub struct Judge<'a> {
 ///
 /// # Errors
 /// The [`Refusal`] to send back.
-pub fn judge(
-    judge: &Judge<'_>,
+pub fn validate_join(
+    judge: &JoinValidator<'_>,
     request: &JoinRequest,
     joiner: NodeId,
     binding: &Binding,
-) -> Result<Judged, Refusal> {
-    let Judge { roster, wall_ms, .. } = *judge;
-    let signature = array(&request.terms_signature)?;
+) -> Result<ValidatedJoin, Refusal> {
+    let JoinValidator { roster, wall_ms, .. } = *judge;
+    let signature = signature_array(&request.terms_signature)?;
     let invitation =
         Invitation::verify(&request.terms, &signature).map_err(|_| Refusal::NotProven)?;
     let terms = invitation.terms();
@@ -150,8 +150,8 @@ pub fn judge(
             ended: None,
         });
     }
-    let proven = proven(terms, joiner, &request.name, binding);
-    let checked = terms.invite.verify(Domain::Joining, &proven, &array(&request.proof)?);
+    let proven = proof_payload(terms, joiner, &request.name, binding);
+    let checked = terms.invite.verify(Domain::Joining, &proven, &signature_array(&request.proof)?);
     checked.map_err(|_| Refusal::NotProven)?;
     // Only the newer side knows whether it still supports the older side's version.
     if request.wire_version < judge.wire_version_oldest
@@ -163,7 +163,7 @@ pub fn judge(
             found: judge.wire_version,
         });
     }
-    if let Some(Standing::Removed(ending)) = roster.member(&joiner).map(|m| &m.standing) {
+    if let Some(MembershipState::Removed(ending)) = roster.member(&joiner).map(|m| &m.standing) {
         return Err(Refusal::Removed { by: roster.name_of(&ending.by), who: ending.who.clone() });
     }
     if let Some(ClockOff { estimate: Estimate { ahead_ms, peers } }) = judge.clock_off {
@@ -181,28 +181,28 @@ pub fn judge(
     // longer valid.
     if let Some(member) = roster.member(&joiner).filter(|m| m.is_current()) {
         let name = member.given_name.parse().map_err(|_| Refusal::NotProven)?;
-        return Ok(Judged { terms: terms.clone(), name, already: true, replaces: None });
+        return Ok(ValidatedJoin { terms: terms.clone(), name, already: true, replaces: None });
     }
-    let (name, replaces) = judge_terms(terms, roster, wall_ms, request)?;
+    let (name, replaces) = validate_terms(terms, roster, wall_ms, request)?;
     let listed = 1..=ADDRESSES_MAX;
     if !listed.contains(&request.addresses.len()) {
         return Err(Refusal::Malformed(format!("{} addresses", request.addresses.len())));
     }
-    Ok(Judged { terms: terms.clone(), name, already: false, replaces })
+    Ok(ValidatedJoin { terms: terms.clone(), name, already: false, replaces })
 }
 
-fn judge_terms(
+fn validate_terms(
     terms: &Terms,
     roster: &Roster,
     wall_ms: u64,
     request: &JoinRequest,
 ) -> Result<(NodeName, Option<NodeId>), Refusal> {
     match roster.member(&terms.issuer).map(|m| &m.standing) {
-        Some(Standing::Member) => {}
+        Some(MembershipState::Member) => {}
         // The issuer has left. The invitations that it issued as a member are recorded and stay
         // valid. Any other terms that it signs are rejected, or it could readmit itself without a
         // member's token.
-        Some(Standing::Left(_)) if is_on_record(terms, roster) => {}
+        Some(MembershipState::Left(_)) if is_on_record(terms, roster) => {}
         standing => {
             let removed = standing.is_some();
             return Err(Refusal::Issuer { issuer: terms.issuer_name.clone(), removed });
@@ -216,15 +216,17 @@ fn judge_terms(
         return Err(Refusal::Revoked);
     }
     if wall_ms >= terms.expires_ms {
-        return Err(Refusal::Expired { ago: HowLong::ms(wall_ms - terms.expires_ms).to_string() });
+        return Err(Refusal::Expired {
+            ago: HumanDuration::ms(wall_ms - terms.expires_ms).to_string(),
+        });
     }
-    uses_left(terms, roster.admitted_with(&terms.invite).count())?;
+    check_uses_left(terms, roster.admitted_with(&terms.invite).count())?;
     let name: NodeName = request
         .name
         .parse()
         .map_err(|e: crate::roster::NameError| Refusal::BadName(e.to_string()))?;
     if let Some(pattern) = &terms.node_name
-        && !admits_name(pattern, name.as_str())
+        && !name_matches(pattern, name.as_str())
     {
         return Err(Refusal::NamePattern { pattern: pattern.clone(), name: name.to_string() });
     }
@@ -238,7 +240,7 @@ fn judge_terms(
 }
 
 /// Whether `name` matches an invitation's pattern. Case-insensitive, like all name comparisons.
-fn admits_name(pattern: &str, name: &str) -> bool {
+fn name_matches(pattern: &str, name: &str) -> bool {
     WildMatch::new_case_insensitive(pattern).matches(name)
 }
 
@@ -256,14 +258,14 @@ fn is_unaccepted(roster: &Roster, id: &NodeId) -> bool {
 ///
 /// # Errors
 /// [`Refusal::UsedUp`].
-pub fn uses_left(terms: &Terms, admitted: usize) -> Result<(), Refusal> {
+pub fn check_uses_left(terms: &Terms, admitted: usize) -> Result<(), Refusal> {
     match terms.uses {
         Some(uses) if admitted >= uses as usize => Err(Refusal::UsedUp { uses }),
         _ => Ok(()),
     }
 }
 
-fn array(bytes: &[u8]) -> Result<[u8; SIGNATURE_LEN], Refusal> {
+fn signature_array(bytes: &[u8]) -> Result<[u8; SIGNATURE_LEN], Refusal> {
     bytes.try_into().map_err(|_| Refusal::Malformed("a signature has the wrong length".into()))
 }
 
@@ -289,13 +291,13 @@ mod tests {
         Keypair::from_seed([n; 32])
     }
 
-    struct Scene {
+    struct JoinFixture {
         replica: Replica,
         terms: Terms,
         secret: Secret,
     }
 
-    impl Scene {
+    impl JoinFixture {
         fn new() -> Self {
             let replica = Replica::new(
                 DataCenterId::founded(&key(1).node_id(), WALL_MS),
@@ -339,37 +341,37 @@ mod tests {
             self.write(member_path(&id), edit);
         }
 
-        fn judged(&self, joiner: u8, name: &str) -> Result<Judged, Refusal> {
-            self.judged_with(joiner, name, |_| ())
+        fn validate(&self, joiner: u8, name: &str) -> Result<ValidatedJoin, Refusal> {
+            self.validate_with(joiner, name, |_| ())
         }
 
-        fn judged_with(
+        fn validate_with(
             &self,
             joiner: u8,
             name: &str,
             alter: impl FnOnce(&mut JoinRequest),
-        ) -> Result<Judged, Refusal> {
-            self.judged_by(joiner, name, None, alter)
+        ) -> Result<ValidatedJoin, Refusal> {
+            self.validate_with_skew(joiner, name, None, alter)
         }
 
-        fn judged_by(
+        fn validate_with_skew(
             &self,
             joiner: u8,
             name: &str,
             clock_off: Option<ClockOff>,
             alter: impl FnOnce(&mut JoinRequest),
-        ) -> Result<Judged, Refusal> {
-            self.judged_of((self.replica.node_id(), key(1)), joiner, name, clock_off, alter)
+        ) -> Result<ValidatedJoin, Refusal> {
+            self.validate_as((self.replica.node_id(), key(1)), joiner, name, clock_off, alter)
         }
 
-        fn judged_of(
+        fn validate_as(
             &self,
             (me, issuer): (NodeId, Keypair),
             joiner: u8,
             name: &str,
             clock_off: Option<ClockOff>,
             alter: impl FnOnce(&mut JoinRequest),
-        ) -> Result<Judged, Refusal> {
+        ) -> Result<ValidatedJoin, Refusal> {
             let joiner = key(joiner).node_id();
             let invitation = Invitation::issue(self.terms.clone(), &issuer);
             let proof = prove(&self.terms, &self.secret.key(), joiner, name, &BINDING);
@@ -388,7 +390,7 @@ mod tests {
             };
             alter(&mut request);
             let roster = Roster::of(&self.replica);
-            let member = Judge {
+            let member = JoinValidator {
                 me,
                 name: "pve-1",
                 datacenter: self.replica.datacenter(),
@@ -398,21 +400,21 @@ mod tests {
                 wall_ms: WALL_MS,
                 clock_off,
             };
-            judge(&member, &request, joiner, &BINDING)
+            validate_join(&member, &request, joiner, &BINDING)
         }
     }
 
     #[test]
-    fn who_holds_the_secret_and_takes_a_free_name_is_let_in() {
-        let judged = Scene::new().judged(2, "pve-2").unwrap();
+    fn joiner_with_secret_and_free_name_is_admitted() {
+        let judged = JoinFixture::new().validate(2, "pve-2").unwrap();
         assert_eq!((judged.name.as_str(), judged.already), ("pve-2", false));
     }
 
     /// Nodes must be able to join during a rolling upgrade.
     #[test]
-    fn two_versions_go_together_where_the_newer_one_still_speaks_as_the_older_does() {
+    fn overlapping_protocol_versions_are_compatible() {
         for (newest, oldest) in [(2, 1), (4, 3), (9, 0)] {
-            let judged = Scene::new().judged_with(2, "pve-2", |request| {
+            let judged = JoinFixture::new().validate_with(2, "pve-2", |request| {
                 (request.wire_version, request.wire_version_oldest) = (newest, oldest);
             });
             assert!(judged.is_ok(), "{newest}: {judged:?}");
@@ -420,112 +422,113 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_name_is_taken_over_only_where_that_was_asked_for() {
-        let scene = Scene::new();
-        let code = scene.judged(2, "pve-1").unwrap_err().code();
+    fn taken_name_is_replaced_only_on_request() {
+        let scene = JoinFixture::new();
+        let code = scene.validate(2, "pve-1").unwrap_err().code();
         assert_eq!(code, "name_taken");
-        let judged = scene.judged_with(2, "pve-1", |request| request.replace = true).unwrap();
+        let judged = scene.validate_with(2, "pve-1", |request| request.replace = true).unwrap();
         let holder = Roster::of(&scene.replica).holder_of("pve-1").map(|m| m.id);
         assert!(holder.is_some());
         assert_eq!(judged.replaces, holder);
-        let free = scene.judged_with(2, "pve-2", |request| request.replace = true).unwrap();
+        let free = scene.validate_with(2, "pve-2", |request| request.replace = true).unwrap();
         assert_eq!(free.replaces, None);
     }
 
     #[test]
-    fn every_refusal_names_its_cause() {
-        let code = |outcome: Result<Judged, Refusal>| outcome.unwrap_err().code();
-        let scene = Scene::new();
-        assert_eq!(code(scene.judged(2, "pve-1")), "name_taken");
-        assert_eq!(code(scene.judged(2, "web-1")), "name_pattern");
-        assert_eq!(code(scene.judged(2, "pve-ü")), "bad_name");
-        let mut scene = Scene::new();
+    fn each_rejection_has_its_own_code() {
+        let code = |outcome: Result<ValidatedJoin, Refusal>| outcome.unwrap_err().code();
+        let scene = JoinFixture::new();
+        assert_eq!(code(scene.validate(2, "pve-1")), "name_taken");
+        assert_eq!(code(scene.validate(2, "web-1")), "name_pattern");
+        assert_eq!(code(scene.validate(2, "pve-ü")), "bad_name");
+        let mut scene = JoinFixture::new();
         scene.terms.expires_ms = WALL_MS - 7_500_000;
-        let expired = scene.judged(2, "pve-2").unwrap_err();
+        let expired = scene.validate(2, "pve-2").unwrap_err();
         assert_eq!(expired.to_string(), "the Join Information expired 2 h 5 min ago");
-        let mut scene = Scene::new();
+        let mut scene = JoinFixture::new();
         scene.terms.datacenter = DataCenterId([9; 16]);
-        assert_eq!(code(scene.judged(2, "pve-2")), "wrong_datacenter");
-        let mut scene = Scene::new();
+        assert_eq!(code(scene.validate(2, "pve-2")), "wrong_datacenter");
+        let mut scene = JoinFixture::new();
         scene.admit(3, "pve-3", Some(scene.terms.invite));
-        assert_eq!(code(scene.judged(2, "pve-2")), "used_up");
-        assert!(scene.judged(3, "pve-3").unwrap().already);
-        let mut scene = Scene::new();
+        assert_eq!(code(scene.validate(2, "pve-2")), "used_up");
+        assert!(scene.validate(3, "pve-3").unwrap().already);
+        let mut scene = JoinFixture::new();
         scene.secret = Secret::new([8; 16]);
-        assert_eq!(code(scene.judged(2, "pve-2")), "not_proven");
-        let scene = Scene::new();
-        let late = scene.judged_with(2, "pve-2", |request| request.wall_ms -= 61_000);
+        assert_eq!(code(scene.validate(2, "pve-2")), "not_proven");
+        let scene = JoinFixture::new();
+        let late = scene.validate_with(2, "pve-2", |request| request.wall_ms -= 61_000);
         assert_eq!(code(late), "clock_off");
-        let old = scene.judged_with(2, "pve-2", |request| request.wire_version = 1);
+        let old = scene.validate_with(2, "pve-2", |request| request.wire_version = 1);
         assert_eq!(code(old), "version");
-        let new = scene.judged_with(2, "pve-2", |request| {
+        let new = scene.validate_with(2, "pve-2", |request| {
             (request.wire_version, request.wire_version_oldest) = (5, 4);
         });
         assert_eq!(code(new), "version");
-        let other_name = scene.judged_with(2, "pve-2", |request| request.name = "pve-7".into());
+        let other_name = scene.validate_with(2, "pve-2", |request| request.name = "pve-7".into());
         assert_eq!(code(other_name), "not_proven");
     }
 
     /// A seed whose clock is two hours ahead must not report the joiner's clock as wrong or the
     /// invitation as expired.
     #[test]
-    fn a_member_whose_own_clock_is_wrong_blames_neither_the_joiner_nor_the_string() {
-        let mut scene = Scene::new();
+    fn skewed_seed_reports_its_own_clock() {
+        let mut scene = JoinFixture::new();
         scene.terms.expires_ms = WALL_MS - 1;
         let clock_off = Some(ClockOff { estimate: Estimate { ahead_ms: 7_200_000, peers: 2 } });
         for joiners_ms in [WALL_MS, WALL_MS - 7_200_000] {
-            let judged = scene.judged_by(2, "pve-2", clock_off, |r| r.wall_ms = joiners_ms);
+            let judged =
+                scene.validate_with_skew(2, "pve-2", clock_off, |r| r.wall_ms = joiners_ms);
             let refusal = judged.unwrap_err();
             assert_eq!(refusal.code(), "seed_clock_off");
-            assert!(refusal.is_of_this_member() && refusal.may_pass());
-            let told = refusal.to_string();
+            assert!(refusal.is_seed_specific() && refusal.is_transient());
+            let message = refusal.to_string();
             let says = ["pve-1", "2 h ahead of", "2 other nodes"];
-            assert!(says.iter().all(|part| told.contains(part)), "{told}");
+            assert!(says.iter().all(|part| message.contains(part)), "{message}");
         }
     }
 
     #[test]
-    fn what_was_judged_by_a_clock_leaves_the_word_to_other_members_and_outweighs_their_excuses() {
+    fn clock_rejections_are_seed_specific_and_outrank_busy() {
         let clock_off = Refusal::ClockOff { ahead_ms: 90_000, member: "pve-1".into() };
         let expired = Refusal::Expired { ago: "1m".into() };
-        assert!(clock_off.is_of_this_member() && expired.is_of_this_member());
-        assert!(!Refusal::Revoked.is_of_this_member());
+        assert!(clock_off.is_seed_specific() && expired.is_seed_specific());
+        assert!(!Refusal::Revoked.is_seed_specific());
         let weights = [Refusal::Busy(String::new()), clock_off, expired, Refusal::Revoked];
         assert!(weights.iter().map(Refusal::weight).is_sorted_by(|a, b| a < b));
     }
 
     #[test]
-    fn the_removed_and_what_the_removed_issued_stay_out() {
-        let mut scene = Scene::new();
+    fn removed_nodes_and_their_invitations_are_rejected() {
+        let mut scene = JoinFixture::new();
         scene.admit(2, "pve-2", None);
         scene.remove(2);
-        assert_eq!(scene.judged(2, "pve-2").unwrap_err().code(), "removed");
+        assert_eq!(scene.validate(2, "pve-2").unwrap_err().code(), "removed");
         scene.remove(1);
-        assert_eq!(scene.judged(3, "pve-3").unwrap_err().code(), "issuer");
+        assert_eq!(scene.validate(3, "pve-3").unwrap_err().code(), "issuer");
     }
 
     /// A node that left must not be able to rejoin by signing a new invitation for itself.
     #[test]
-    fn of_an_issuer_that_left_only_what_is_on_record_holds() {
-        let mut scene = Scene::new();
+    fn only_recorded_invitations_outlive_their_issuer() {
+        let mut scene = JoinFixture::new();
         let (issuer, terms) = (key(1).node_id(), scene.terms.clone());
-        scene.write(member_path(&issuer), Roster::leaving(1));
-        assert_eq!(scene.judged(1, "pve-1").unwrap_err().code(), "issuer");
+        scene.write(member_path(&issuer), Roster::leave_edit(1));
+        assert_eq!(scene.validate(1, "pve-1").unwrap_err().code(), "issuer");
         let invitation = Invitation::issue(terms.clone(), &key(1));
-        scene.write(invite_path(&terms.invite), Roster::inviting(&invitation));
-        assert!(scene.judged(2, "pve-2").is_ok());
+        scene.write(invite_path(&terms.invite), Roster::invite_edit(&invitation));
+        assert!(scene.validate(2, "pve-2").is_ok());
         scene.terms.uses = None;
-        assert_eq!(scene.judged(2, "pve-2").unwrap_err().code(), "issuer");
+        assert_eq!(scene.validate(2, "pve-2").unwrap_err().code(), "issuer");
     }
 
     /// Two nodes join with a single-use invitation. The second then issues its own invitation and
     /// acts as a seed.
     #[test]
-    fn who_came_beyond_the_uses_lets_nobody_in_until_it_is_accepted() {
-        let mut scene = Scene::new();
+    fn over_limit_member_cannot_admit_until_accepted() {
+        let mut scene = JoinFixture::new();
         let (first, beyond) = (key(2).node_id(), key(3).node_id());
         let invitation = Invitation::issue(scene.terms.clone(), &key(1));
-        scene.write(invite_path(&scene.terms.invite), Roster::inviting(&invitation));
+        scene.write(invite_path(&scene.terms.invite), Roster::invite_edit(&invitation));
         let invite = Some(scene.terms.invite);
         scene.admit(2, "pve-2", invite);
         scene.admit(3, "pve-3", invite);
@@ -537,9 +540,9 @@ mod tests {
             invite: secret.key().invite_id(),
             ..used_up.clone()
         };
-        let judged_by = |scene: &mut Scene, issuer: u8, judge: NodeId| {
+        let judged_by = |scene: &mut JoinFixture, issuer: u8, judge: NodeId| {
             scene.terms = of(issuer, &scene.secret);
-            let judged = scene.judged_of((judge, key(issuer)), 4, "pve-4", None, |_| ());
+            let judged = scene.validate_as((judge, key(issuer)), 4, "pve-4", None, |_| ());
             judged.map(|_| ()).map_err(|refusal| refusal.code())
         };
         assert_eq!(judged_by(&mut scene, 2, first), Ok(()));
@@ -548,7 +551,7 @@ mod tests {
 
         let roster = Roster::of(&scene.replica);
         let member = roster.member(&beyond).unwrap();
-        let accepting = Roster::accepting(member);
+        let accepting = Roster::accept_edit(member);
         scene.write(member_path(&beyond), accepting);
 
         assert_eq!(judged_by(&mut scene, 3, first), Ok(()));
@@ -556,38 +559,38 @@ mod tests {
     }
 
     #[test]
-    fn a_revoked_invitation_admits_nobody() {
-        let mut scene = Scene::new();
+    fn revoked_invitation_is_rejected() {
+        let mut scene = JoinFixture::new();
         let path = invite_path(&scene.terms.invite);
         let invitation = Invitation::issue(scene.terms.clone(), &key(1));
-        scene.write(path.clone(), Roster::inviting(&invitation));
-        assert!(scene.judged(2, "pve-2").is_ok());
-        scene.write(path, Roster::revoking());
-        assert_eq!(scene.judged(2, "pve-2").unwrap_err().code(), "revoked");
+        scene.write(path.clone(), Roster::invite_edit(&invitation));
+        assert!(scene.validate(2, "pve-2").is_ok());
+        scene.write(path, Roster::revoke_edit());
+        assert_eq!(scene.validate(2, "pve-2").unwrap_err().code(), "revoked");
     }
 
     #[test]
-    fn a_pattern_admits_names_whatever_their_case() {
+    fn name_pattern_is_case_insensitive() {
         for (pattern, name) in
             [("pve-*", "pve-7"), ("pve-*", "PVE-7"), ("Web?", "web1"), ("*", "A")]
         {
-            assert!(admits_name(pattern, name), "{pattern} {name}");
+            assert!(name_matches(pattern, name), "{pattern} {name}");
         }
         for (pattern, name) in [("pve-*", "web1"), ("web?", "web10"), ("web", "web1")] {
-            assert!(!admits_name(pattern, name), "{pattern} {name}");
+            assert!(!name_matches(pattern, name), "{pattern} {name}");
         }
     }
 
     #[test]
-    fn a_name_that_differs_from_a_members_in_case_only_is_taken() {
-        let scene = Scene::new();
-        let refusal = scene.judged(2, "PVE-1").unwrap_err();
+    fn name_conflict_is_case_insensitive() {
+        let scene = JoinFixture::new();
+        let refusal = scene.validate(2, "PVE-1").unwrap_err();
         assert_eq!(refusal.code(), "name_taken");
     }
 
     proptest! {
         #[test]
-        fn requests_and_refusals_read_back(name in ".*", wall_ms: u64, bytes: Vec<u8>) {
+        fn requests_and_rejections_round_trip(name in ".*", wall_ms: u64, bytes: Vec<u8>) {
             let request = JoinRequest {
                 terms: bytes.clone(), terms_signature: bytes.clone(), proof: bytes, name: name.clone(),
                 addresses: vec!["[::1]:1".parse().unwrap()], version: "1".into(), wire_version: 1,
@@ -603,12 +606,12 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_requests_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..500)) {
+        fn arbitrary_requests_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..500)) {
             let _ = codec::decode::<JoinRequest>(&bytes, REQUEST_BYTES_MAX);
         }
     }
     #[test]
-    fn json_of_a_refusal_keeps_its_cause() {
+    fn rejection_json_keeps_its_cause() {
         let refusal = Refusal::UsedUp { uses: 3 };
         assert_eq!(json!(refusal), json!({"UsedUp": {"uses": 3}}));
     }

@@ -13,7 +13,7 @@
 //! writes it if the terms were signed in an encoding other than its own.
 
 mod error;
-mod form;
+mod header;
 mod progress;
 mod secret;
 mod short;
@@ -28,7 +28,7 @@ use peerage_types::codec;
 use peerage_types::text;
 use sha2::{Digest, Sha256};
 
-use self::form::Form;
+use self::header::TokenFormat;
 
 pub use self::error::TokenError;
 pub use self::progress::{Progress, progress};
@@ -63,7 +63,7 @@ impl JoinInformation {
     /// # Errors
     /// [`TokenError`] if the token is invalid. Never panics.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let text = text::one_word(text);
+        let text = text::join_wrapped_token(text);
         let Some(encoded) = text.strip_prefix(PREFIX) else {
             let of_another = text.strip_prefix(ANY_PREFIX).and_then(|rest| rest.split_once('-'));
             return Err(match of_another {
@@ -77,26 +77,26 @@ impl JoinInformation {
             return Err(TokenError::Damaged);
         }
         let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).map_err(|_| TokenError::Damaged)?;
-        let content = checked(&bytes).ok_or(TokenError::Damaged)?;
+        let content = verify_checksum(&bytes).ok_or(TokenError::Damaged)?;
         let (opening, content) = content.split_first_chunk().ok_or(TokenError::Damaged)?;
-        let (invitation, secret) = match Form::of(*opening) {
-            Some(Form::Short { content: length }) if length == content.len() => {
+        let (invitation, secret) = match TokenFormat::from_header(*opening) {
+            Some(TokenFormat::Short { content: length }) if length == content.len() => {
                 let short::Content { terms, signature, secret } = short::read(content)?;
                 (Invitation::verify(&codec::encode(&terms), &signature)?, secret)
             }
-            Some(Form::Long { terms }) => read_long(content, terms)?,
-            Some(Form::Short { .. }) => return Err(TokenError::Damaged),
+            Some(TokenFormat::Long { terms }) => read_long(content, terms)?,
+            Some(TokenFormat::Short { .. }) => return Err(TokenError::Damaged),
             None => return Err(TokenError::Version),
         };
         let this = Self { invitation, secret };
         match &this.secret {
-            Some(secret) if !this.opens_with(secret) => Err(TokenError::Forged),
+            Some(secret) if !this.matches_secret(secret) => Err(TokenError::Forged),
             _ => Ok(this),
         }
     }
 
     /// Whether this is the secret that belongs to the invitation.
-    pub fn opens_with(&self, secret: &Secret) -> bool {
+    pub fn matches_secret(&self, secret: &Secret) -> bool {
         secret.key().invite_id() == self.invitation.terms.invite
     }
 }
@@ -108,11 +108,11 @@ impl fmt::Display for JoinInformation {
         // signature.
         let is_ours = codec::encode(terms)[..] == body[..];
         let content = short::write(terms, signature, self.secret.as_ref());
-        let short = Form::Short { content: content.len() }.opening().filter(|_| is_ours);
+        let short = TokenFormat::Short { content: content.len() }.to_header().filter(|_| is_ours);
         let (opening, content) = match short {
             Some(opening) => (opening, content),
             None => {
-                let opening = Form::Long { terms: body.len() }.opening();
+                let opening = TokenFormat::Long { terms: body.len() }.to_header();
                 let secret = self.secret.iter().flat_map(|Secret(secret)| secret);
                 let content = body.iter().chain(signature).chain(secret).copied().collect();
                 (opening.expect("terms that do not fit are neither read nor issued"), content)
@@ -137,7 +137,7 @@ fn read_long(content: &[u8], terms: usize) -> Result<(Invitation, Option<Secret>
 }
 
 /// Strips the trailing checksum. Returns `None` if it does not match.
-fn checked(bytes: &[u8]) -> Option<&[u8]> {
+fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (content, check) = bytes.split_last_chunk()?;
     (*check == checksum(content)).then_some(content)
 }

@@ -4,9 +4,9 @@ use data_encoding::BASE64URL_NOPAD;
 use peerage_types::identity::SIGNATURE_LEN;
 use peerage_types::text;
 
-use super::form::{Form, OPENING_LEN};
+use super::header::{HEADER_LEN, TokenFormat};
 use super::secret::SECRET_LEN;
-use super::{CHECK_LEN, PREFIX, TOKEN_CHARS_MAX, checked};
+use super::{CHECK_LEN, PREFIX, TOKEN_CHARS_MAX, verify_checksum};
 
 /// The completeness of a partially entered token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum Progress {
 
 /// Returns whether `text` is a complete token, a prefix of one, or invalid.
 pub fn progress(text: &str) -> Progress {
-    let text = text::one_word(text);
+    let text = text::join_wrapped_token(text);
     let Some(encoded) = text.strip_prefix(PREFIX) else {
         return if PREFIX.starts_with(&text) { Progress::More } else { Progress::Wrong };
     };
@@ -34,17 +34,17 @@ pub fn progress(text: &str) -> Progress {
     else {
         return Progress::More;
     };
-    let lengths = match Form::of([opening[0], opening[1]]) {
-        Some(Form::Short { content }) => content..=content,
-        Some(Form::Long { terms }) => {
+    let lengths = match TokenFormat::from_header([opening[0], opening[1]]) {
+        Some(TokenFormat::Short { content }) => content..=content,
+        Some(TokenFormat::Long { terms }) => {
             let bare = terms + SIGNATURE_LEN;
             bare..=bare + SECRET_LEN
         }
         None => return Progress::Wrong,
     };
-    let chars = |content: &usize| BASE64URL_NOPAD.encode_len(OPENING_LEN + content + CHECK_LEN);
+    let chars = |content: &usize| BASE64URL_NOPAD.encode_len(HEADER_LEN + content + CHECK_LEN);
     let is_whole =
-        || BASE64URL_NOPAD.decode(encoded.as_bytes()).is_ok_and(|b| checked(&b).is_some());
+        || BASE64URL_NOPAD.decode(encoded.as_bytes()).is_ok_and(|b| verify_checksum(&b).is_some());
     match encoded.len() {
         length if length < chars(lengths.start()) => Progress::More,
         length if length == chars(lengths.start()) && is_whole() => Progress::Whole,

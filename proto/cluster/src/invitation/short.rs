@@ -24,7 +24,7 @@ const WITH_SECRET: u8 = 0x01;
 const BOUNDED: u8 = 0x02;
 const WITH_PATTERN: u8 = 0x04;
 const STRICT: u8 = 0x08;
-const MARKS: u8 = WITH_SECRET | BOUNDED | WITH_PATTERN | STRICT;
+const KNOWN_FLAGS: u8 = WITH_SECRET | BOUNDED | WITH_PATTERN | STRICT;
 
 /// Tag of a seed: the issuer itself, or another member whose ID follows.
 const ISSUER: u8 = 0;
@@ -51,12 +51,12 @@ pub(super) fn write(
     signature: &[u8; SIGNATURE_LEN],
     secret: Option<&Secret>,
 ) -> Vec<u8> {
-    let mark = |holds: bool, mark: u8| if holds { mark } else { 0 };
-    let marks = mark(secret.is_some(), WITH_SECRET)
-        | mark(terms.uses.is_some(), BOUNDED)
-        | mark(terms.node_name.is_some(), WITH_PATTERN)
-        | mark(terms.strict, STRICT);
-    let mut out = vec![marks];
+    let flag = |holds: bool, flag: u8| if holds { flag } else { 0 };
+    let flags = flag(secret.is_some(), WITH_SECRET)
+        | flag(terms.uses.is_some(), BOUNDED)
+        | flag(terms.node_name.is_some(), WITH_PATTERN)
+        | flag(terms.strict, STRICT);
+    let mut out = vec![flags];
     out.extend(terms.datacenter.0);
     write_text(&mut out, &terms.datacenter_name);
     out.extend(terms.issuer.0);
@@ -90,25 +90,25 @@ pub(super) fn write(
 /// [`TokenError::Damaged`], or [`TokenError::Version`] for an unknown flag or tag.
 pub(super) fn read(bytes: &[u8]) -> Result<Content, TokenError> {
     let mut from = Reader(bytes);
-    let [marks] = from.array()?;
-    if marks & !MARKS != 0 {
+    let [flags] = from.array()?;
+    if flags & !KNOWN_FLAGS != 0 {
         return Err(TokenError::Version);
     }
-    let marked = |mark: u8| marks & mark != 0;
+    let has_flag = |flag: u8| flags & flag != 0;
     let datacenter = DataCenterId(from.array()?);
     let datacenter_name = from.text()?;
     let issuer = NodeId(from.array()?);
     let issuer_name = from.text()?;
-    let secret = marked(WITH_SECRET).then(|| from.array().map(Secret)).transpose()?;
+    let secret = has_flag(WITH_SECRET).then(|| from.array().map(Secret)).transpose()?;
     let invite = match &secret {
         Some(secret) => secret.key().invite_id(),
         None => InviteId(from.array()?),
     };
     let issued_ms = from.number()?;
     let expires_ms = issued_ms.wrapping_add(from.number()?);
-    let uses = marked(BOUNDED).then(|| from.number()).transpose()?;
+    let uses = has_flag(BOUNDED).then(|| from.number()).transpose()?;
     let uses = uses.map(u32::try_from).transpose().map_err(|_| TokenError::Damaged)?;
-    let node_name = marked(WITH_PATTERN).then(|| from.text()).transpose()?;
+    let node_name = has_flag(WITH_PATTERN).then(|| from.text()).transpose()?;
     let count = from.number()?;
     if count > SEEDS_MAX as u64 {
         return Err(TokenError::Damaged);
@@ -118,7 +118,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Content, TokenError> {
     if !from.0.is_empty() {
         return Err(TokenError::Damaged);
     }
-    let strict = marked(STRICT);
+    let strict = has_flag(STRICT);
     let terms = Terms {
         datacenter,
         datacenter_name,

@@ -64,7 +64,7 @@ impl Terms {
 
     /// Whether `member` must query the other members before admitting a node under these terms. It
     /// does so right before each admission, so such admissions are serialized.
-    pub fn needs_asking(&self, member: NodeId) -> bool {
+    pub fn needs_usage_query(&self, member: NodeId) -> bool {
         self.uses.is_some() || (self.strict && self.issuer != member)
     }
 }

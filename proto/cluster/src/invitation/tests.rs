@@ -41,11 +41,11 @@ fn sample() -> JoinInformation {
 }
 
 #[test]
-fn others_are_asked_where_uses_are_counted_or_the_issuer_must_answer() {
+fn limited_or_strict_terms_need_a_usage_query() {
     let terms = sample().invitation.terms().clone();
     let asks = |uses, strict| {
         let terms = Terms { uses, strict, ..terms.clone() };
-        [terms.issuer, NodeId([9; 32])].map(|member| terms.needs_asking(member))
+        [terms.issuer, NodeId([9; 32])].map(|member| terms.needs_usage_query(member))
     };
     assert_eq!(asks(None, false), [false, false]);
     assert_eq!(asks(None, true), [false, true]);
@@ -53,7 +53,7 @@ fn others_are_asked_where_uses_are_counted_or_the_issuer_must_answer() {
 }
 
 #[test]
-fn the_string_reads_back_also_across_line_breaks() {
+fn token_round_trips_across_line_breaks() {
     let token = sample();
     let text = token.to_string();
     assert_eq!(JoinInformation::parse(&text).unwrap(), token);
@@ -63,7 +63,7 @@ fn the_string_reads_back_also_across_line_breaks() {
 }
 
 #[test]
-fn every_altered_or_missing_character_is_noticed() {
+fn altered_or_truncated_token_is_rejected() {
     let text = sample().to_string();
     for at in 0..text.len() {
         let mut altered = text.clone().into_bytes();
@@ -75,20 +75,20 @@ fn every_altered_or_missing_character_is_noticed() {
 }
 
 #[test]
-fn a_string_without_the_secret_opens_with_the_password() {
+fn token_without_secret_accepts_its_password() {
     let whole = sample();
     let bare = JoinInformation { secret: None, ..whole.clone() };
     let read = JoinInformation::parse(&bare.to_string()).unwrap();
     assert_eq!(read.secret, None);
     let password = whole.secret.unwrap().password();
     let secret = Secret::from_password(&password.to_uppercase().replace('-', " ")).unwrap();
-    assert!(read.opens_with(&secret));
-    assert!(!read.opens_with(&Secret::new([6; 16])));
+    assert!(read.matches_secret(&secret));
+    assert!(!read.matches_secret(&Secret::new([6; 16])));
     assert_eq!(Secret::from_password("nonsense!").unwrap_err(), TokenError::Password);
 }
 
 #[test]
-fn what_editors_and_chats_put_in_does_not_matter() {
+fn pasted_whitespace_and_comments_are_ignored() {
     let token = sample();
     let text = token.to_string();
     let (head, tail) = text.split_at(50);
@@ -99,7 +99,7 @@ fn what_editors_and_chats_put_in_does_not_matter() {
 }
 
 #[test]
-fn a_string_is_whole_where_its_length_and_its_checksum_say_so() {
+fn completeness_follows_length_and_checksum() {
     let whole = sample();
     let bare = JoinInformation { secret: None, ..whole.clone() };
     for text in [whole.to_string(), bare.to_string()] {
@@ -123,12 +123,12 @@ fn a_string_is_whole_where_its_length_and_its_checksum_say_so() {
 }
 
 #[test]
-fn strings_of_the_long_form_are_still_read() {
+fn long_format_tokens_still_parse() {
     let whole = sample();
     let bare = JoinInformation { secret: None, ..whole.clone() };
     for (text, token) in [(LONG, whole), (LONG_BARE, bare)] {
         assert_eq!(JoinInformation::parse(text).unwrap(), token);
-        let text = text::one_word(text);
+        let text = text::join_wrapped_token(text);
         assert_eq!(progress(&text), Progress::Whole);
         for at in 0..text.len() {
             assert_ne!(progress(&text[..at]), Progress::Whole, "the first {at}");
@@ -140,7 +140,7 @@ fn strings_of_the_long_form_are_still_read() {
 
 /// A newer issuer signs terms with a field that this version does not know.
 #[test]
-fn terms_in_another_spelling_keep_it() {
+fn terms_with_unknown_fields_keep_their_encoding() {
     #[derive(Serialize)]
     struct Newer {
         #[serde(flatten)]
@@ -158,11 +158,11 @@ fn terms_in_another_spelling_keep_it() {
 }
 
 #[test]
-fn the_short_form_stays_as_it_is() {
-    assert_eq!(sample().to_string(), text::one_word(SHORT));
+fn short_format_matches_golden_file() {
+    assert_eq!(sample().to_string(), text::join_wrapped_token(SHORT));
 }
 
-fn named() -> JoinInformation {
+fn sample_with_host_name() -> JoinInformation {
     let JoinInformation { invitation, secret } = sample();
     let mut terms = invitation.terms;
     terms.seeds[0].addresses[0] = "pve-1.example.org:4747".parse().unwrap();
@@ -171,10 +171,10 @@ fn named() -> JoinInformation {
 }
 
 #[test]
-fn a_name_in_a_string_takes_its_letters_and_one_byte_more() {
-    let text = named().to_string();
-    assert_eq!(text, text::one_word(NAMED));
-    assert_eq!(JoinInformation::parse(&text).unwrap(), named());
+fn host_name_costs_its_length_plus_one_byte() {
+    let text = sample_with_host_name().to_string();
+    assert_eq!(text, text::join_wrapped_token(NAMED));
+    assert_eq!(JoinInformation::parse(&text).unwrap(), sample_with_host_name());
     let bytes = |text: &str| BASE64URL_NOPAD.decode(&text.as_bytes()[PREFIX.len()..]).unwrap();
     let instead_of_ipv4 = "pve-1.example.org".len() + 1 - 4;
     assert_eq!(bytes(&text).len(), bytes(&sample().to_string()).len() + instead_of_ipv4);
@@ -182,7 +182,7 @@ fn a_name_in_a_string_takes_its_letters_and_one_byte_more() {
 
 /// Uses the maximum number of seeds, each with the maximum number of the longest host names.
 #[test]
-fn terms_with_many_long_names_do_not_fit_and_those_of_one_seed_do() {
+fn long_host_names_fit_for_one_seed_but_not_all() {
     let JoinInformation { invitation, .. } = sample();
     let mut terms = invitation.terms;
     let name = |n: usize| format!("{n}{}.lan:4747", ".a-part-of-a-name".repeat(14));
@@ -191,13 +191,13 @@ fn terms_with_many_long_names_do_not_fit_and_those_of_one_seed_do() {
     assert!(!terms.fit());
     terms.seeds.truncate(1);
     assert!(terms.fit());
-    let token = issued(terms, true);
+    let token = issue_token(terms, true);
     assert_eq!(JoinInformation::parse(&token.to_string()).unwrap(), token);
 }
 
 #[test]
-fn a_name_that_is_none_is_damage() {
-    let text = named().to_string();
+fn invalid_host_name_is_reported_as_damaged() {
+    let text = sample_with_host_name().to_string();
     let mut bytes = BASE64URL_NOPAD.decode(&text.as_bytes()[PREFIX.len()..]).unwrap();
     let at = bytes.windows(5).position(|window| window == b"pve-1").unwrap();
     // The issuer's name comes first, the name of the seed's address after it.
@@ -212,7 +212,7 @@ fn a_name_that_is_none_is_damage() {
 
 /// The token is assembled without the issuer's key.
 #[test]
-fn terms_that_nobody_signed_are_forged_in_the_short_form_too() {
+fn unsigned_short_format_terms_are_forged() {
     let JoinInformation { invitation, secret } = sample();
     let terms = Terms { uses: Some(99), ..invitation.terms };
     let body = codec::encode(&terms).into();
@@ -222,7 +222,7 @@ fn terms_that_nobody_signed_are_forged_in_the_short_form_too() {
 }
 
 #[test]
-fn what_a_later_version_puts_in_is_of_another_version() {
+fn unknown_flag_or_format_is_a_version_error() {
     let later = |content: &[u8], form: u16| {
         let mut bytes = (form | content.len() as u16).to_be_bytes().to_vec();
         bytes.extend(content);
@@ -230,18 +230,18 @@ fn what_a_later_version_puts_in_is_of_another_version() {
         let text = format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes));
         JoinInformation::parse(&text).unwrap_err()
     };
-    assert_eq!(later(&[0x80; 60], Form::SHORT), TokenError::Version, "a mark");
-    assert_eq!(later(&[0; 60], Form::BITS), TokenError::Version, "a form");
-    assert_eq!(later(&[0; 60], Form::SHORT), TokenError::Damaged, "neither");
+    assert_eq!(later(&[0x80; 60], TokenFormat::SHORT), TokenError::Version, "a mark");
+    assert_eq!(later(&[0; 60], TokenFormat::BITS), TokenError::Version, "a form");
+    assert_eq!(later(&[0; 60], TokenFormat::SHORT), TokenError::Damaged, "neither");
 }
 
 #[test]
-fn other_texts_are_told_apart() {
-    let told = |text: &str| JoinInformation::parse(text).unwrap_err();
-    assert_eq!(told("hello"), TokenError::NotJoinInformation);
-    assert_eq!(told("peerage2-AAAA"), TokenError::Version);
-    assert_eq!(told("peerage1-AAAA"), TokenError::Damaged);
-    assert_eq!(told(""), TokenError::NotJoinInformation);
+fn non_tokens_give_specific_errors() {
+    let parse_error = |text: &str| JoinInformation::parse(text).unwrap_err();
+    assert_eq!(parse_error("hello"), TokenError::NotJoinInformation);
+    assert_eq!(parse_error("peerage2-AAAA"), TokenError::Version);
+    assert_eq!(parse_error("peerage1-AAAA"), TokenError::Damaged);
+    assert_eq!(parse_error(""), TokenError::NotJoinInformation);
 }
 
 /// A name of at most 16 bytes.
@@ -268,7 +268,7 @@ fn terms() -> impl Strategy<Value = Terms> {
     })
 }
 
-fn issued(terms: Terms, with_secret: bool) -> JoinInformation {
+fn issue_token(terms: Terms, with_secret: bool) -> JoinInformation {
     let invitation = Invitation::issue(terms, &Keypair::from_seed([1; 32]));
     let secret = with_secret.then(|| Secret::new([5; 16]));
     JoinInformation { invitation, secret }
@@ -276,7 +276,7 @@ fn issued(terms: Terms, with_secret: bool) -> JoinInformation {
 
 proptest! {
     #[test]
-    fn a_string_has_300_characters_and_60_more_for_each_further_seed(
+    fn token_length_is_300_plus_60_per_extra_seed(
         terms in terms(),
         seeds in prop::collection::vec(any::<([u8; 32], [u8; 4], u16)>(), 0..SEEDS_MAX),
         own in any::<([u8; 4], u16)>(),
@@ -288,14 +288,14 @@ proptest! {
         };
         let others = seeds.into_iter().map(|(id, ip, port)| seed(NodeId(id), (ip, port)));
         let seeds = std::iter::once(seed(terms.issuer, own)).chain(others).collect();
-        let token = issued(Terms { seeds, ..terms }, with_secret);
+        let token = issue_token(Terms { seeds, ..terms }, with_secret);
         let text = token.to_string();
         prop_assert!(text.len() <= 300 + 60 * further, "{} characters: {text}", text.len());
         prop_assert_eq!(JoinInformation::parse(&text).unwrap(), token);
     }
 
     #[test]
-    fn whatever_is_issued_is_read_back(
+    fn arbitrary_tokens_round_trip(
         terms in terms(),
         seeds in prop::collection::vec(
             (any::<[u8; 32]>(), prop::collection::vec(address(), 0..8)),
@@ -309,13 +309,13 @@ proptest! {
         let seeds = seeds.into_iter().map(seed).collect();
         let (issued_ms, expires_ms) = times;
         let terms = Terms { seeds, issued_ms, expires_ms, node_name, ..terms };
-        let token = issued(terms, with_secret);
+        let token = issue_token(terms, with_secret);
         prop_assert_eq!(JoinInformation::parse(&token.to_string()).unwrap(), token);
     }
 
     #[test]
-    fn arbitrary_content_does_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        let mut short = Form::Short { content: bytes.len() }.opening().unwrap().to_vec();
+    fn arbitrary_content_is_rejected(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+        let mut short = TokenFormat::Short { content: bytes.len() }.to_header().unwrap().to_vec();
         short.extend(&bytes);
         for mut whole in [bytes, short] {
             whole.extend(checksum(&whole));
@@ -325,7 +325,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_text_does_no_harm(text in "\\PC*") {
+    fn arbitrary_text_is_rejected(text in "\\PC*") {
         prop_assert!(JoinInformation::parse(&text).is_err());
         prop_assert_ne!(progress(&text), Progress::Whole);
     }

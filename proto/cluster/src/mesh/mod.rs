@@ -4,21 +4,21 @@
 //!
 //! Times are on the caller's monotonic clock. `draw` parameters are random numbers from 0 to 1.
 
-mod look;
+mod ack_timeout;
+mod adaptive_timeout;
+mod address_book;
+mod first_dial_limit;
 mod path;
-mod patience;
+mod path_selection;
 mod precedence;
 mod routes;
-mod tending;
 #[cfg(test)]
 mod tests;
-mod unmet;
-mod whereabouts;
 
-pub use look::{Counts, Finding, Look};
+pub use ack_timeout::{AckCheck, AckOutcome, Counts};
+pub use adaptive_timeout::{AdaptiveTimeout, permits_per_dial};
+pub use address_book::RosterAddrs;
 pub use path::Path;
-pub use patience::{Patience, places_of_a_dial};
-pub use precedence::{DIAL_TIMEOUT, Precedence, Standing};
-pub use routes::{BACKOFF_MAX, BACKOFF_MIN, Failure, Held, Present, Routes};
-pub use tending::{Attempts, BETTERMENT_WAIT_MAX, Condition, Want};
-pub use whereabouts::Places;
+pub use path_selection::{Attempts, Condition, PathAction, UPGRADE_DELAY_MAX};
+pub use precedence::{ConnectionRank, DIAL_TIMEOUT, Precedence};
+pub use routes::{BACKOFF_MAX, BACKOFF_MIN, DialDelay, ExistingConnection, Failure, Routes};

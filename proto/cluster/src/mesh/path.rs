@@ -24,7 +24,7 @@ impl Path {
     }
 
     /// Returns the relaying member, if any.
-    pub fn between(&self) -> Option<NodeId> {
+    pub fn relay(&self) -> Option<NodeId> {
         match self {
             Self::Direct(_) => None,
             Self::Through(node) => Some(*node),

@@ -13,7 +13,7 @@ const SIMULTANEOUS: Duration = DIAL_TIMEOUT;
 
 /// The properties that decide between two connections to one node. Both ends know all of them.
 #[derive(Debug, Clone, Copy)]
-pub struct Standing {
+pub struct ConnectionRank {
     /// The peer's boot ID.
     pub boot: u64,
     /// The node that dialled.
@@ -41,7 +41,7 @@ pub enum Precedence {
 
 impl Precedence {
     /// Whether the new connection replaces the old one.
-    pub fn new_counts(self) -> bool {
+    pub fn new_wins(self) -> bool {
         matches!(self, Self::Restart | Self::Better)
     }
 }
@@ -51,7 +51,7 @@ impl Precedence {
 /// A connection that supersedes the other wins, because its dialler found the other broken or on a
 /// worse path. Of two simultaneous dials the direct one wins, then the one from the lower key. A
 /// much later dial always wins, because its dialler has lost the first connection.
-pub(super) fn precedence(old: Standing, new: Standing, age: Duration) -> Precedence {
+pub(super) fn precedence(old: ConnectionRank, new: ConnectionRank, age: Duration) -> Precedence {
     match new.boot.cmp(&old.boot) {
         Ordering::Greater => return Precedence::Restart,
         Ordering::Less => return Precedence::Stale,
@@ -83,12 +83,12 @@ mod tests {
     const HIGH: NodeId = NodeId([2; 32]);
     const SOON: Duration = Duration::from_millis(1);
 
-    fn by(dialler: NodeId, boot: u64) -> Standing {
-        Standing { boot, dialler, is_direct: true, name: 1, supersedes: None }
+    fn by(dialler: NodeId, boot: u64) -> ConnectionRank {
+        ConnectionRank { boot, dialler, is_direct: true, name: 1, supersedes: None }
     }
 
     #[test]
-    fn of_two_simultaneous_dials_both_sides_keep_the_one_by_the_lower_key() {
+    fn simultaneous_dials_keep_the_lower_key() {
         assert_eq!(precedence(by(HIGH, 1), by(LOW, 1), SOON), Precedence::Better);
         assert_eq!(precedence(by(LOW, 1), by(HIGH, 1), SOON), Precedence::Worse);
         // The same dialler again: it lost the first.
@@ -101,26 +101,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_in_place_of_another_counts_in_whatever_order_they_arrive() {
+    fn superseding_connection_wins_in_any_order() {
         let first = by(LOW, 1);
-        let moved = Standing { name: 2, supersedes: Some(1), ..by(HIGH, 1) };
+        let moved = ConnectionRank { name: 2, supersedes: Some(1), ..by(HIGH, 1) };
         for age in [SOON, SIMULTANEOUS] {
             assert_eq!(precedence(first, moved, age), Precedence::Better);
             assert_eq!(precedence(moved, first, age), Precedence::Worse);
         }
         // A relayed connection wins too: its dialler found the direct path broken.
-        let detour = Standing { is_direct: false, ..moved };
-        assert_eq!(precedence(first, detour, SOON), Precedence::Better);
+        let relayed = ConnectionRank { is_direct: false, ..moved };
+        assert_eq!(precedence(first, relayed, SOON), Precedence::Better);
     }
 
     #[test]
-    fn both_ends_agree_on_two_that_were_made_in_place_of_the_same_one_at_once() {
-        let of_low = Standing { name: 2, supersedes: Some(1), ..by(LOW, 1) };
-        let of_high = Standing { name: 3, supersedes: Some(1), ..by(HIGH, 1) };
+    fn both_ends_agree_on_simultaneous_replacements() {
+        let of_low = ConnectionRank { name: 2, supersedes: Some(1), ..by(LOW, 1) };
+        let of_high = ConnectionRank { name: 3, supersedes: Some(1), ..by(HIGH, 1) };
         assert_eq!(precedence(of_high, of_low, SOON), Precedence::Better);
         assert_eq!(precedence(of_low, of_high, SOON), Precedence::Worse);
-        let detour = Standing { is_direct: false, ..of_low };
-        assert_eq!(precedence(of_high, detour, SOON), Precedence::Worse);
-        assert_eq!(precedence(detour, of_high, SOON), Precedence::Better);
+        let relayed = ConnectionRank { is_direct: false, ..of_low };
+        assert_eq!(precedence(of_high, relayed, SOON), Precedence::Worse);
+        assert_eq!(precedence(relayed, of_high, SOON), Precedence::Better);
     }
 }

@@ -10,10 +10,10 @@ use peerage_types::id::NodeId;
 use rand::Rng;
 use rand::seq::SliceRandom;
 
-use super::precedence::{Precedence, Standing, precedence};
-use super::tending::{Condition, Want, want};
-use super::unmet::Unmet;
-use super::whereabouts::{Places, Whereabouts};
+use super::address_book::{PeerAddrs, RosterAddrs};
+use super::first_dial_limit::FirstDialLimiter;
+use super::path_selection::{Condition, PathAction, select_path_action};
+use super::precedence::{ConnectionRank, Precedence, precedence};
 
 /// Backoff after the first failed dial.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -21,42 +21,42 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff, so that a returning node is dialled within a few seconds.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-const REST: Backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+const DIAL_BACKOFF: Backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
 
 /// Time on one path after which a connection no longer counts as flapping.
-const STEADY: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The dial state of all nodes. A dial that finds no address removes its entry, so nearly all
 /// entries are for current or former members.
 #[derive(Debug, Default)]
 pub struct Routes {
     routes: BTreeMap<NodeId, Route>,
-    unmet: Unmet,
+    first_dials: FirstDialLimiter,
 }
 
 #[derive(Debug, Default)]
 struct Route {
-    whereabouts: Whereabouts,
+    addrs: PeerAddrs,
     /// The member that recently reached the node while this node could not.
-    heard_through: Option<NodeId>,
+    relay_hint: Option<NodeId>,
     failures: u32,
-    rests_until: Duration,
+    backoff_until: Duration,
     /// Whether the failed dial was made only to relay packets for other nodes.
-    rests_for_carrying: bool,
+    is_relay_backoff: bool,
     /// Set while dialling a node that was never reached: whether gossip about the node triggered
     /// the dial.
-    unmet_dial: Option<bool>,
+    first_dial: Option<bool>,
     /// Whether the node was reported back online after the last dial began.
     came_back: bool,
     /// Whether the last dial is the retry of a failed one.
     is_repeat: bool,
     /// Number of consecutive times that a path failed soon after migrating to it.
-    falls: u32,
+    flaps: u32,
 }
 
 /// Why a node cannot be dialled now, with the remaining delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Held {
+pub enum DialDelay {
     /// Backing off after a failed dial.
     Resting(Duration),
     /// The node was never reached, and too many dials to such nodes failed recently.
@@ -76,9 +76,9 @@ pub enum Failure {
 
 /// The existing connection, when another one arrives.
 #[derive(Debug, Clone, Copy)]
-pub struct Present {
+pub struct ExistingConnection {
     /// The properties that decide between the two connections.
-    pub standing: Standing,
+    pub standing: ConnectionRank,
     /// The age of the connection.
     pub age: Duration,
     /// Whether the connection is suspect because the peer does not respond.
@@ -90,18 +90,23 @@ impl Routes {
     /// node is known to be up and its backoff is reset.
     ///
     /// # Errors
-    /// [`Held`] if the dial must wait.
-    pub fn begin_dial(&mut self, id: NodeId, on_news: bool, now: Duration) -> Result<(), Held> {
+    /// [`DialDelay`] if the dial must wait.
+    pub fn begin_dial(
+        &mut self,
+        id: NodeId,
+        on_news: bool,
+        now: Duration,
+    ) -> Result<(), DialDelay> {
         let route = self.routes.entry(id).or_default();
-        if !on_news && !route.rests_for_carrying && route.rests_until > now {
-            return Err(Held::Resting(route.rests_until - now));
+        if !on_news && !route.is_relay_backoff && route.backoff_until > now {
+            return Err(DialDelay::Resting(route.backoff_until - now));
         }
-        if !route.whereabouts.is_met {
-            self.unmet.take(on_news, now).map_err(Held::Unmet)?;
-            route.unmet_dial = Some(on_news);
+        if !route.addrs.is_met {
+            self.first_dials.take(on_news, now).map_err(DialDelay::Unmet)?;
+            route.first_dial = Some(on_news);
         }
-        (route.rests_until, route.came_back, route.is_repeat) = (Duration::ZERO, false, false);
-        route.rests_for_carrying = false;
+        (route.backoff_until, route.came_back, route.is_repeat) = (Duration::ZERO, false, false);
+        route.is_relay_backoff = false;
         if on_news {
             route.failures = 0;
         }
@@ -111,10 +116,10 @@ impl Routes {
     /// Records a failed dial and starts the backoff.
     pub fn dial_failed(&mut self, id: NodeId, failure: Failure, now: Duration, draw: f64) {
         let Some(route) = self.routes.get_mut(&id) else { return };
-        if let Some(on_news) = route.unmet_dial.take().filter(|_| failure != Failure::Unreached) {
-            self.unmet.give_back(on_news);
+        if let Some(on_news) = route.first_dial.take().filter(|_| failure != Failure::Unreached) {
+            self.first_dials.refund(on_news);
         }
-        route.rests_until = now + REST.drawn(route.failures, draw);
+        route.backoff_until = now + DIAL_BACKOFF.jittered_wait(route.failures, draw);
         route.failures = route.failures.saturating_add(1);
         if failure == Failure::NoAddress {
             self.routes.remove(&id);
@@ -122,22 +127,22 @@ impl Routes {
     }
 
     /// Marks the [failed](Self::dial_failed) dial as made only for relaying. It tried no relays
-    /// itself, so its backoff does not block [`Self::begin_dial`], though [`Self::rests`] reports
+    /// itself, so its backoff does not block [`Self::begin_dial`], though [`Self::is_backing_off`] reports
     /// it.
-    pub fn failed_to_carry(&mut self, id: NodeId) {
-        self.routes.entry(id).and_modify(|route| route.rests_for_carrying = true);
+    pub fn relay_dial_failed(&mut self, id: NodeId) {
+        self.routes.entry(id).and_modify(|route| route.is_relay_backoff = true);
     }
 
     /// Whether the node is in backoff after a dial of any kind.
-    pub fn rests(&self, id: NodeId, now: Duration) -> bool {
-        self.routes.get(&id).is_some_and(|route| route.rests_until > now)
+    pub fn is_backing_off(&self, id: NodeId, now: Duration) -> bool {
+        self.routes.get(&id).is_some_and(|route| route.backoff_until > now)
     }
 
     /// Begins another dial and returns `true` if the node came back during the dial that just
     /// [failed](Self::dial_failed). That failure means nothing, because most of its packets were
     /// sent while the node was down. The retry is never repeated, so a flapping node cannot keep
     /// callers waiting forever.
-    pub fn dials_again(&mut self, id: NodeId, now: Duration) -> bool {
+    pub fn retry_if_back(&mut self, id: NodeId, now: Duration) -> bool {
         let is_due = self.routes.get(&id).is_some_and(|route| route.came_back && !route.is_repeat);
         let is_begun = is_due && self.begin_dial(id, true, now).is_ok();
         self.routes.entry(id).and_modify(|route| route.is_repeat = is_begun);
@@ -149,56 +154,60 @@ impl Routes {
     pub fn install(
         &mut self,
         id: NodeId,
-        new: Standing,
-        present: Option<Present>,
+        new: ConnectionRank,
+        present: Option<ExistingConnection>,
     ) -> Option<Precedence> {
         let route = self.routes.entry(id).or_default();
-        if let Some(on_news) = route.unmet_dial.take() {
-            self.unmet.give_back(on_news);
+        if let Some(on_news) = route.first_dial.take() {
+            self.first_dials.refund(on_news);
         }
-        (route.failures, route.rests_until) = (0, Duration::ZERO);
+        (route.failures, route.backoff_until) = (0, Duration::ZERO);
         if new.is_direct {
-            route.heard_through = None;
+            route.relay_hint = None;
         }
-        let Present { standing, age, is_doubted } = present?;
+        let ExistingConnection { standing, age, is_doubted } = present?;
         let precedence = precedence(standing, new, age);
-        if precedence.new_counts() {
-            route.falls =
-                if age < STEADY { route.falls.saturating_add(is_doubted.into()) } else { 0 };
+        if precedence.new_wins() {
+            route.flaps =
+                if age < STABLE_AFTER { route.flaps.saturating_add(is_doubted.into()) } else { 0 };
         }
         Some(precedence)
     }
 
     /// Records the addresses in a node's hello and the connection's path. `known` resolves
     /// addresses to their current IP addresses.
-    pub fn hear(
+    pub fn record_hello(
         &mut self,
         id: NodeId,
-        told: &[Address],
-        roster: Places,
+        advertised: &[Address],
+        roster: RosterAddrs,
         Condition { path, dialled, .. }: Condition,
         known: impl Fn(&[Address]) -> Vec<SocketAddr>,
     ) {
-        self.routes.entry(id).or_default().whereabouts.hear(told, roster, path, dialled, known);
+        self.routes
+            .entry(id)
+            .or_default()
+            .addrs
+            .record_hello(advertised, roster, path, dialled, known);
     }
 
     /// Resets the backoff of a node that is known to be back.
-    pub fn forgive(&mut self, id: NodeId) {
+    pub fn reset_backoff(&mut self, id: NodeId) {
         if let Some(route) = self.routes.get_mut(&id) {
-            (route.failures, route.rests_until, route.came_back) = (0, Duration::ZERO, true);
+            (route.failures, route.backoff_until, route.came_back) = (0, Duration::ZERO, true);
         }
     }
 
     /// Records that the member `through` reached the node while this node could not.
-    pub fn heard_through(&mut self, id: NodeId, through: NodeId) {
+    pub fn set_relay_hint(&mut self, id: NodeId, through: NodeId) {
         if let Some(route) = self.routes.get_mut(&id) {
-            route.heard_through = Some(through);
+            route.relay_hint = Some(through);
         }
     }
 
     /// Whether another member is known to reach the node.
-    pub fn is_heard_elsewhere(&self, id: NodeId) -> bool {
-        self.routes.get(&id).is_some_and(|route| route.heard_through.is_some())
+    pub fn has_relay_hint(&self, id: NodeId) -> bool {
+        self.routes.get(&id).is_some_and(|route| route.relay_hint.is_some())
     }
 
     /// Whether the last dial of the node has failed.
@@ -207,22 +216,27 @@ impl Routes {
     }
 
     /// Returns how many consecutive times a path to the node failed soon after migrating to it.
-    pub fn falls(&self, id: NodeId) -> u32 {
-        self.routes.get(&id).map_or(0, |route| route.falls)
+    pub fn flap_count(&self, id: NodeId) -> u32 {
+        self.routes.get(&id).map_or(0, |route| route.flaps)
     }
 
     /// Returns the addresses of a node, best first.
-    pub fn addresses(&self, id: NodeId, roster: Places) -> Vec<Address> {
+    pub fn addresses(&self, id: NodeId, roster: RosterAddrs) -> Vec<Address> {
         match self.routes.get(&id) {
-            Some(route) => route.whereabouts.addresses(roster),
-            None => Whereabouts::default().addresses(roster),
+            Some(route) => route.addrs.addresses(roster),
+            None => PeerAddrs::default().addresses(roster),
         }
     }
 
     /// Orders relay candidates for a node: the member that recently reached it first, the rest at
     /// random.
-    pub fn detours(&self, id: NodeId, mut through: Vec<NodeId>, rng: &mut impl Rng) -> Vec<NodeId> {
-        let heard_through = self.routes.get(&id).and_then(|route| route.heard_through);
+    pub fn order_relays(
+        &self,
+        id: NodeId,
+        mut through: Vec<NodeId>,
+        rng: &mut impl Rng,
+    ) -> Vec<NodeId> {
+        let heard_through = self.routes.get(&id).and_then(|route| route.relay_hint);
         through.retain(|member| *member != id);
         through.shuffle(rng);
         through.sort_by_key(|member| Some(*member) != heard_through);
@@ -230,15 +244,17 @@ impl Routes {
     }
 
     /// Returns the path change that the connection to a node needs. `known` is as for
-    /// [`Self::hear`].
-    pub fn want(
+    /// [`Self::record_hello`].
+    pub fn path_action(
         &self,
         id: NodeId,
         condition: Condition,
-        roster: Places,
+        roster: RosterAddrs,
         known: impl Fn(&[Address]) -> Vec<SocketAddr>,
-    ) -> Want {
+    ) -> PathAction {
         let route = self.routes.get(&id);
-        route.map_or(Want::Nothing, |route| want(condition, &route.whereabouts, roster, known))
+        route.map_or(PathAction::Nothing, |route| {
+            select_path_action(condition, &route.addrs, roster, known)
+        })
     }
 }

@@ -18,7 +18,7 @@ const IDS: [NodeId; 2] = [NodeId([1; 32]), NodeId([2; 32])];
 const RETIREMENT: Duration = Duration::from_secs(1);
 
 /// Interval at which each node has data for the other.
-const NEED_EVERY: Duration = Duration::from_millis(250);
+const SEND_INTERVAL: Duration = Duration::from_millis(250);
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -28,7 +28,7 @@ fn at(port: u16) -> SocketAddr {
     ([192, 0, 2, 1], port).into()
 }
 
-fn known(addresses: &[Address]) -> Vec<SocketAddr> {
+fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
     addresses.iter().filter_map(Address::ip).collect()
 }
 
@@ -64,7 +64,7 @@ enum Event {
     Closed(u64),
 }
 
-struct World {
+struct DialSimulation {
     rng: StdRng,
     now: Duration,
     events: BTreeMap<(Duration, u64), (usize, Event)>,
@@ -80,7 +80,7 @@ struct World {
     losses: u32,
 }
 
-impl World {
+impl DialSimulation {
     fn new(seed: u64, cut_until: Duration) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let delay_max = ms(rng.random_range(1..400));
@@ -100,7 +100,7 @@ impl World {
         };
         for node in [0, 1] {
             let soon = world.delay();
-            world.plan(soon, node, Event::Need);
+            world.schedule(soon, node, Event::Need);
         }
         world
     }
@@ -109,7 +109,7 @@ impl World {
         self.delay_max.mul_f64(self.rng.random())
     }
 
-    fn plan(&mut self, after: Duration, node: usize, event: Event) {
+    fn schedule(&mut self, after: Duration, node: usize, event: Event) {
         self.count += 1;
         self.events.insert((self.now + after, self.count), (node, event));
     }
@@ -118,12 +118,12 @@ impl World {
         while let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= end) {
             let ((now, _), (node, event)) = next.remove_entry();
             self.now = now;
-            self.happen(node, event);
+            self.handle_event(node, event);
         }
         self.now = end;
     }
 
-    fn happen(&mut self, node: usize, event: Event) {
+    fn handle_event(&mut self, node: usize, event: Event) {
         let (peer, now) = (IDS[1 - node], self.now);
         let end = &mut self.ends[node];
         match event {
@@ -132,7 +132,7 @@ impl World {
                 if is_idle && end.routes.begin_dial(peer, false, now).is_ok() {
                     self.ends[node].dial = Some(self.dial(node, None));
                 }
-                self.plan(NEED_EVERY, node, Event::Need);
+                self.schedule(SEND_INTERVAL, node, Event::Need);
             }
             Event::Move => {
                 if let Some((link, _)) = end.link {
@@ -143,8 +143,8 @@ impl World {
             Event::Handshaken(link) => {
                 if link.supersedes.is_some() || end.dial == Some(link.name) {
                     let (there, back) = (self.delay(), self.delay());
-                    self.plan(there, 1 - node, Event::Greeted(link));
-                    self.plan(there + back, node, Event::Greeted(link));
+                    self.schedule(there, 1 - node, Event::Greeted(link));
+                    self.schedule(there + back, node, Event::Greeted(link));
                 }
             }
             Event::TimedOut(name) => {
@@ -163,11 +163,11 @@ impl World {
 
     fn dial(&mut self, dialler: usize, supersedes: Option<u64>) -> u64 {
         let (name, boots) = (self.count, [0, 1].map(|node| self.ends[node].boot));
-        self.plan(DIAL_TIMEOUT, dialler, Event::TimedOut(name));
+        self.schedule(DIAL_TIMEOUT, dialler, Event::TimedOut(name));
         if self.now >= self.cut_until {
             let link = Link { name, dialler, boots, is_direct: self.rng.random(), supersedes };
             let handshake = self.delay() + self.delay();
-            self.plan(handshake, dialler, Event::Handshaken(link));
+            self.schedule(handshake, dialler, Event::Handshaken(link));
         }
         name
     }
@@ -177,26 +177,26 @@ impl World {
         if link.boots[node] != end.boot || self.closed.contains(&link.name) {
             return;
         }
-        let standing = |Link { name, dialler, boots, is_direct, supersedes }| Standing {
+        let standing = |Link { name, dialler, boots, is_direct, supersedes }| ConnectionRank {
             boot: boots[1 - node],
             dialler: IDS[dialler],
             is_direct,
             name,
             supersedes,
         };
-        let present = end.link.map(|(old, since)| Present {
+        let present = end.link.map(|(old, since)| ExistingConnection {
             standing: standing(old),
             age: now - since,
             is_doubted: false,
         });
         end.dial = None;
         let precedence = end.routes.install(peer, standing(link), present);
-        let loser = match precedence.is_none_or(Precedence::new_counts) {
+        let loser = match precedence.is_none_or(Precedence::new_wins) {
             true => end.link.replace((link, now)).map(|(old, _)| old),
             false => Some(link),
         };
         if let Some(loser) = loser {
-            self.plan(RETIREMENT, 1 - node, Event::Closed(loser.name));
+            self.schedule(RETIREMENT, 1 - node, Event::Closed(loser.name));
         }
     }
 
@@ -207,28 +207,28 @@ impl World {
 }
 
 #[test]
-fn two_nodes_that_dial_at_once_and_move_at_once_keep_the_same_connection() {
+fn simultaneous_dials_and_migrations_converge() {
     for seed in 0..2_000 {
-        let mut world = World::new(seed, Duration::ZERO);
+        let mut world = DialSimulation::new(seed, Duration::ZERO);
         for round in 1..=5 {
             world.run_until(ms(round * 10_000));
             assert!(world.agrees() && world.losses == 0, "seed {seed}, round {round}");
             for node in [0, 1] {
                 let soon = world.delay();
-                world.plan(soon, node, Event::Move);
+                world.schedule(soon, node, Event::Move);
             }
         }
     }
 }
 
 #[test]
-fn after_restarts_and_moves_at_any_time_both_ends_come_to_one_connection() {
+fn random_restarts_and_migrations_converge() {
     for seed in 0..2_000 {
-        let mut world = World::new(seed, Duration::ZERO);
+        let mut world = DialSimulation::new(seed, Duration::ZERO);
         for _ in 0..12 {
             let event = if world.rng.random() { Event::Restart } else { Event::Move };
             let (when, node) = (world.rng.random_range(0..8_000), world.rng.random_range(0..2));
-            world.plan(ms(when), node, event);
+            world.schedule(ms(when), node, event);
         }
         world.run_until(ms(20_000));
         assert!(world.agrees(), "seed {seed}");
@@ -236,10 +236,10 @@ fn after_restarts_and_moves_at_any_time_both_ends_come_to_one_connection() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_is_dialled_seldom_and_found_soon_after_the_cut_ends() {
+fn dials_back_off_in_partition_and_recover_quickly() {
     for seed in 0..200 {
         let cut = ms(600_000 + seed * 53);
-        let mut world = World::new(seed, cut);
+        let mut world = DialSimulation::new(seed, cut);
         world.run_until(cut);
         // Each node waits for its dial to time out, then for at least half the maximum backoff.
         let most = 2 * (6 + cut.div_duration_f64(DIAL_TIMEOUT + BACKOFF_MAX / 2) as u32);
@@ -250,60 +250,62 @@ fn a_node_that_is_cut_off_is_dialled_seldom_and_found_soon_after_the_cut_ends() 
 }
 
 #[test]
-fn news_of_a_node_ends_its_rest() {
+fn gossip_about_a_node_resets_its_backoff() {
     let (mut routes, node, now) = (Routes::default(), IDS[0], ms(1));
     routes.begin_dial(node, false, now).unwrap();
     routes.dial_failed(node, Failure::Unreached, now, 1.0);
-    assert_eq!(routes.begin_dial(node, false, now), Err(Held::Resting(BACKOFF_MIN)));
+    assert_eq!(routes.begin_dial(node, false, now), Err(DialDelay::Resting(BACKOFF_MIN)));
     assert_eq!(routes.begin_dial(node, true, now), Ok(()));
     assert!(!routes.has_failed(node));
 }
 
 #[test]
-fn a_dial_that_was_only_to_carry_does_not_hold_back_the_nodes_own() {
+fn failed_relay_dial_does_not_delay_own_dial() {
     let (mut routes, node, now) = (Routes::default(), IDS[0], ms(1));
     routes.begin_dial(node, false, now).unwrap();
     routes.dial_failed(node, Failure::Unreached, now, 1.0);
-    routes.failed_to_carry(node);
-    assert!(routes.rests(node, now));
+    routes.relay_dial_failed(node);
+    assert!(routes.is_backing_off(node, now));
     assert_eq!(routes.begin_dial(node, false, now), Ok(()));
     routes.dial_failed(node, Failure::Unreached, now, 1.0);
     assert!(routes.begin_dial(node, false, now).is_err());
 }
 
 #[test]
-fn a_connection_wants_to_leave_a_silent_path_a_detour_and_a_worse_address() {
+fn path_action_leaves_silent_relayed_or_worse_paths() {
     let (mut routes, node) = (Routes::default(), IDS[0]);
-    let roster = || Places::from(vec![Address::Ip(at(1)), Address::Ip(at(2))]);
+    let roster = || RosterAddrs::from(vec![Address::Ip(at(1)), Address::Ip(at(2))]);
     let on = |path| Condition { path, dialled: true, is_doubted: false, is_stalled: false };
     let (best, worse) = (on(Path::Direct(at(1))), on(Path::Direct(at(2))));
-    let detour = on(Path::Through(IDS[1]));
-    routes.hear(node, &[], roster(), worse, known);
-    let want = |condition| routes.want(node, condition, roster(), known);
-    assert_eq!(want(best), Want::Nothing);
-    assert_eq!(want(Condition { is_stalled: true, ..best }), Want::Wider);
-    let rescue = Want::Rescue { not_through: Some(IDS[1]) };
-    assert_eq!(want(Condition { is_doubted: true, ..detour }), rescue);
-    let wait_max = BETTERMENT_WAIT_MAX;
-    assert_eq!(want(detour), Want::Better { addresses: roster().told, wait_max });
+    let relayed = on(Path::Through(IDS[1]));
+    routes.record_hello(node, &[], roster(), worse, resolve);
+    let want = |condition| routes.path_action(node, condition, roster(), resolve);
+    assert_eq!(want(best), PathAction::Nothing);
+    assert_eq!(want(Condition { is_stalled: true, ..best }), PathAction::Wider);
+    let rescue = PathAction::Rescue { not_through: Some(IDS[1]) };
+    assert_eq!(want(Condition { is_doubted: true, ..relayed }), rescue);
+    let wait_max = UPGRADE_DELAY_MAX;
+    assert_eq!(want(relayed), PathAction::Better { addresses: roster().told, wait_max });
     // The node was never reached at its best address, so that address is tried rarely.
-    assert!(matches!(want(worse), Want::Better { wait_max: seldom, .. } if seldom > wait_max));
+    assert!(
+        matches!(want(worse), PathAction::Better { wait_max: seldom, .. } if seldom > wait_max)
+    );
 }
 
 #[test]
-fn a_failed_dial_is_repeated_once_if_its_node_came_back_meanwhile() {
+fn failed_dial_is_retried_once_if_node_came_back() {
     let (mut routes, now) = (Routes::default(), Duration::ZERO);
     let fail = |routes: &mut Routes| {
         routes.dial_failed(IDS[0], Failure::Unreached, now, 0.5);
-        routes.dials_again(IDS[0], now)
+        routes.retry_if_back(IDS[0], now)
     };
     routes.begin_dial(IDS[0], false, now).unwrap();
-    routes.forgive(IDS[0]);
+    routes.reset_backoff(IDS[0]);
     assert!(fail(&mut routes));
-    routes.forgive(IDS[0]);
+    routes.reset_backoff(IDS[0]);
     assert!(!fail(&mut routes), "the second dial counts, whatever is said meanwhile");
 
-    routes.forgive(IDS[0]);
+    routes.reset_backoff(IDS[0]);
     routes.begin_dial(IDS[0], false, now).unwrap();
     assert!(!fail(&mut routes), "it was back before the dial began");
 }

@@ -23,7 +23,7 @@ use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
 use super::records::edit;
-use super::{Ending, Member, Roster, Unaccepted};
+use super::{Member, MembershipStamp, Roster, Unaccepted};
 
 /// The member record field that holds the acceptance.
 const ACCEPTED: &str = "accepted";
@@ -32,16 +32,16 @@ const ACCEPTED: &str = "accepted";
 const NAMED_MAX: usize = 3;
 
 /// Returns who accepted a member, if the acceptance is for the invitation that it joined with.
-pub(super) fn read(document: &Document, invite: Option<InviteId>) -> Option<Ending> {
+pub(super) fn read(document: &Document, invite: Option<InviteId>) -> Option<MembershipStamp> {
     let (_, value, change) = document.fields().find(|(field, _, _)| field.as_str() == ACCEPTED)?;
     let of = value.get("invite").and_then(Value::as_str).and_then(|text| text.parse().ok());
-    (of == invite).then(|| Ending::of(change))
+    (of == invite).then(|| MembershipStamp::of(change))
 }
 
 impl Roster {
     /// Returns the edit that accepts a member, for [`member_path`](super::member_path). It applies
     /// only to the invitation that the member joined with.
-    pub fn accepting(member: &Member) -> Edit {
+    pub fn accept_edit(member: &Member) -> Edit {
         edit([(ACCEPTED, json!({"invite": member.invite}))])
     }
 
@@ -57,7 +57,7 @@ impl Roster {
     pub fn why_unaccepted(&self, member: &Member) -> Option<String> {
         match member.unaccepted.as_ref().filter(|_| member.is_current())? {
             Unaccepted::Beyond { invite, uses } => {
-                let before = self.came_by(invite).take(*uses as usize).map(|(_, id)| id);
+                let before = self.invite_users(invite).take(*uses as usize).map(|(_, id)| id);
                 let names: Vec<_> = before.take(NAMED_MAX).map(|id| self.name_of(&id)).collect();
                 let nodes = if *uses == 1 { "node" } else { "nodes" };
                 let more = if *uses as usize > NAMED_MAX { " and others" } else { "" };
@@ -76,15 +76,15 @@ impl Roster {
 
     /// Returns the nodes that used an invitation, in order of use, including those that later
     /// rejoined with another.
-    fn came_by(&self, invite: &InviteId) -> impl Iterator<Item = (Hlc, NodeId)> {
-        let came = self.all().filter_map(|m| Some((m.came_by(invite)?, m.id)));
+    fn invite_users(&self, invite: &InviteId) -> impl Iterator<Item = (Hlc, NodeId)> {
+        let came = self.all().filter_map(|m| Some((m.invite_used_at(invite)?, m.id)));
         let mut came: Vec<_> = came.collect();
         came.sort_unstable();
         came.into_iter()
     }
 
     /// Recomputes which members are unaccepted.
-    pub(super) fn settle_acceptance(&mut self) {
+    pub(super) fn update_acceptance(&mut self) {
         let found = self.find_unaccepted();
         let altered: Vec<_> = self
             .all()
@@ -93,20 +93,20 @@ impl Roster {
             .collect();
         for id in altered {
             let unaccepted = found.get(&id).cloned();
-            self.alter(&id, |member| member.unaccepted = unaccepted);
+            self.update_member(&id, |member| member.unaccepted = unaccepted);
         }
     }
 
     fn find_unaccepted(&self) -> BTreeMap<NodeId, Unaccepted> {
         let mut used: BTreeMap<InviteId, u32> = BTreeMap::new();
-        for invite in self.all().flat_map(Member::came_by_each) {
+        for invite in self.all().flat_map(Member::invites_used) {
             *used.entry(invite).or_default() += 1;
         }
         let mut found = BTreeMap::new();
         for (invite, used) in used {
             let uses = self.invite(&invite).and_then(|record| record.uses());
             let Some(uses) = uses.filter(|uses| used > *uses) else { continue };
-            let beyond = self.came_by(&invite).skip(uses as usize).map(|(_, id)| id);
+            let beyond = self.invite_users(&invite).skip(uses as usize).map(|(_, id)| id);
             // A node that has since rejoined with another invitation is evaluated against that one.
             let counts = |m: &Member| m.invite == Some(invite) && m.accepted.is_none();
             let beyond = beyond.filter(|id| self.member(id).is_some_and(counts));
@@ -116,7 +116,7 @@ impl Roster {
         while !found.is_empty() {
             let more = self.all().filter(|m| m.accepted.is_none() && !found.contains_key(&m.id));
             let more: Vec<_> =
-                more.filter_map(|m| Some((m.id, self.through(m, &found)?))).collect();
+                more.filter_map(|m| Some((m.id, self.unaccepted_sponsor(m, &found)?))).collect();
             if more.is_empty() {
                 break;
             }
@@ -125,7 +125,7 @@ impl Roster {
         found
     }
 
-    fn through(
+    fn unaccepted_sponsor(
         &self,
         member: &Member,
         unaccepted: &BTreeMap<NodeId, Unaccepted>,
@@ -172,13 +172,13 @@ mod tests {
     }
 
     fn invite(replica: &mut Replica, issuer: u8, invite: InviteId, uses: u32) -> SignedChange {
-        let edit = Roster::inviting(&invitation(&key(issuer), invite, uses));
+        let edit = Roster::invite_edit(&invitation(&key(issuer), invite, uses));
         write(replica, &invite_path(&invite), edit, 10)
     }
 
     fn accept(replica: &mut Replica, n: u8, by: u8) {
         let roster = Roster::of(replica);
-        let edit = Roster::accepting(roster.member(&id(n)).unwrap());
+        let edit = Roster::accept_edit(roster.member(&id(n)).unwrap());
         write_as(replica, by, &member_path(&id(n)), edit, 9000);
     }
 
@@ -193,7 +193,7 @@ mod tests {
     }
 
     /// Returns the founder's replica, with a single-use invitation.
-    fn founded() -> Replica {
+    fn founder_replica() -> Replica {
         let mut a = replica(1);
         admit(&mut a, 1, 1, None, 1);
         invite(&mut a, 1, INVITE, 1);
@@ -201,8 +201,8 @@ mod tests {
     }
 
     #[test]
-    fn of_two_that_came_by_an_invitation_for_one_the_later_is_unaccepted_until_it_is_accepted() {
-        let mut a = founded();
+    fn second_user_of_single_use_invite_is_unaccepted() {
+        let mut a = founder_replica();
         let mut b = replica(2);
         let later = admit(&mut b, 4, 2, Some(INVITE), 2000);
         let before = Roster::of(&a);
@@ -213,20 +213,21 @@ mod tests {
         let roster = Roster::of(&a);
         let why = roster.why_unaccepted(roster.member(&id(4)).unwrap()).unwrap();
         assert!(why.contains("admits 1 node, and pve-3 used it before"), "{why}");
-        let told =
+        let is_expected =
             |event: &RosterEvent| matches!(event, RosterEvent::Unaccepted(m) if m.id == id(4));
-        assert!(roster.events_since(&before).iter().any(told));
+        assert!(roster.events_since(&before).iter().any(is_expected));
 
         accept(&mut a, 4, 1);
 
         assert_eq!(unaccepted(&a), [] as [u8; 0]);
-        let told = |event: &RosterEvent| matches!(event, RosterEvent::Accepted(m) if m.id == id(4));
-        assert!(Roster::of(&a).events_since(&roster).iter().any(told));
+        let is_expected =
+            |event: &RosterEvent| matches!(event, RosterEvent::Accepted(m) if m.id == id(4));
+        assert!(Roster::of(&a).events_since(&roster).iter().any(is_expected));
     }
 
     #[test]
-    fn one_that_left_or_was_removed_used_the_invitation_all_the_same() {
-        let mut a = founded();
+    fn removed_node_still_counts_as_a_use() {
+        let mut a = founder_replica();
         admit(&mut a, 3, 1, Some(INVITE), 1000);
         remove(&mut a, 3, 1, 1500);
         admit(&mut a, 4, 1, Some(INVITE), 2000);
@@ -236,8 +237,8 @@ mod tests {
     /// A member admits a node and issues an invitation before anyone can know that it is
     /// unaccepted.
     #[test]
-    fn whom_an_unaccepted_member_brought_is_unaccepted_with_it_and_accepted_with_it() {
-        let mut a = founded();
+    fn unaccepted_status_is_transitive() {
+        let mut a = founder_replica();
         admit(&mut a, 3, 1, Some(INVITE), 1000);
         admit(&mut a, 4, 1, Some(INVITE), 2000);
         admit(&mut a, 5, 4, None, 3000);
@@ -254,10 +255,10 @@ mod tests {
     /// If the founder leaves and rejoins with a used invitation, the nodes that it admitted earlier
     /// must stay accepted.
     #[test]
-    fn whom_a_member_let_in_before_it_came_back_beyond_the_uses_is_not_affected() {
-        let mut a = founded();
+    fn over_limit_rejoin_does_not_affect_earlier_admissions() {
+        let mut a = founder_replica();
         admit(&mut a, 3, 1, None, 1000);
-        write_as(&mut a, 1, &member_path(&id(1)), Roster::leaving(2000), 2000);
+        write_as(&mut a, 1, &member_path(&id(1)), Roster::leave_edit(2000), 2000);
         admit(&mut a, 4, 3, Some(INVITE), 2500);
         admit(&mut a, 1, 3, Some(INVITE), 3000);
         assert_eq!(unaccepted(&a), [1]);
@@ -268,14 +269,14 @@ mod tests {
     /// If an invitation's first user rejoins with another one, that must not free a use or clear
     /// the second user.
     #[test]
-    fn an_invitation_stays_used_by_who_comes_back_by_another_one() {
-        let mut a = founded();
+    fn invite_stays_used_after_its_user_rejoins() {
+        let mut a = founder_replica();
         invite(&mut a, 1, OTHER, 1);
         admit(&mut a, 3, 1, Some(INVITE), 1000);
         admit(&mut a, 4, 1, Some(INVITE), 2000);
         assert_eq!(unaccepted(&a), [4]);
         for at in [3000, 4000] {
-            write_as(&mut a, 3, &member_path(&id(3)), Roster::leaving(at), at);
+            write_as(&mut a, 3, &member_path(&id(3)), Roster::leave_edit(at), at);
             admit(&mut a, 3, 1, Some(OTHER), at + 500);
         }
         assert_eq!(unaccepted(&a), [4]);
@@ -284,21 +285,21 @@ mod tests {
     }
 
     #[test]
-    fn an_acceptance_holds_for_one_coming_and_not_for_the_next() {
-        let mut a = founded();
+    fn acceptance_does_not_carry_over_to_a_rejoin() {
+        let mut a = founder_replica();
         invite(&mut a, 1, OTHER, 1);
         admit(&mut a, 3, 1, Some(INVITE), 1000);
         admit(&mut a, 5, 1, Some(OTHER), 1000);
         admit(&mut a, 4, 1, Some(INVITE), 2000);
         accept(&mut a, 4, 1);
-        write_as(&mut a, 4, &member_path(&id(4)), Roster::leaving(9500), 9500);
+        write_as(&mut a, 4, &member_path(&id(4)), Roster::leave_edit(9500), 9500);
         admit(&mut a, 4, 1, Some(OTHER), 9600);
         assert_eq!(unaccepted(&a), [4]);
     }
 
     #[test]
-    fn the_unaccepted_accept_nobody_unless_nobody_else_is_left() {
-        let mut a = founded();
+    fn unaccepted_member_may_accept_only_as_last_resort() {
+        let mut a = founder_replica();
         admit(&mut a, 3, 1, Some(INVITE), 1000);
         admit(&mut a, 4, 1, Some(INVITE), 2000);
         let may = |a: &Replica| [1, 3, 4].map(|n| Roster::of(a).may_accept(&id(n)));
@@ -310,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_for_any_number_or_of_unknown_terms_holds_nobody_back() {
-        let mut a = founded();
+    fn unknown_use_limit_leaves_members_accepted() {
+        let mut a = founder_replica();
         for n in 3..6 {
             admit(&mut a, n, 1, Some(OTHER), 1000 + u64::from(n));
         }
@@ -325,7 +326,7 @@ mod tests {
         /// Regardless of delivery order, nodes find the same members unaccepted: as many as exceed
         /// the use limit.
         #[test]
-        fn all_agree_on_who_came_beyond_the_uses(
+        fn unaccepted_set_is_independent_of_delivery_order(
             times in prop::collection::vec(100..105u64, 1..8),
             uses in 1..4u32,
             turn in any::<prop::sample::Index>(),

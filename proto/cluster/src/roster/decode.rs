@@ -8,8 +8,10 @@ use peerage_types::sealing::SealingId;
 use peerage_types::time::Hlc;
 use serde_json::Value;
 
-use super::member::{Ending, Member, Removal, SEALING, SEEN_MAX, Standing, USED_MAX};
-use super::precedence::{Place, setting};
+use super::member::{
+    Member, MembershipStamp, MembershipState, Removal, SEALING, SEEN_MAX, USED_MAX,
+};
+use super::precedence::{MemberTenure, changes_setting};
 use super::records::ADMITTED;
 use super::{HostKey, NodeName, acceptance, removal};
 
@@ -21,17 +23,19 @@ impl Member {
         // An admission that survives only in an equivocation proof still provides the name and
         // addresses.
         let value = |field: &str| {
-            document.value(field).or_else(|| document.quoted(ADMITTED).last()?.set.get(field))
+            document
+                .value(field)
+                .or_else(|| document.quoted_changes(ADMITTED).last()?.set.get(field))
         };
         let given_name = match value("name").and_then(Value::as_str) {
             Some(name) if name.parse::<NodeName>().is_ok() => name.to_owned(),
             _ => format!("node-{}", id.short()),
         };
         let removals = Removal::all(document);
-        let place = Place::read(id, document, &given_name);
+        let place = MemberTenure::read(id, document, &given_name);
         let admission = match &place {
             Some(place) => place.admission,
-            None => setting(document, "removed").next()?,
+            None => changes_setting(document, "removed").next()?,
         };
         let admitted = place.as_ref().map_or(admission.stamp(), |place| place.admitted);
         let texts = |name: &str| {
@@ -42,9 +46,13 @@ impl Member {
         let addresses = addresses.map(Address::canonical).take(ADDRESSES_MAX).collect();
         let seen = texts("seen").filter_map(|text| text.parse().ok());
         let seen = seen.map(canonical).take(SEEN_MAX).collect();
-        let said = place.as_ref().and_then(|place| place.terms);
-        let invite = said.and_then(|said| said.get("invite")?.as_str()?.parse().ok());
-        let used = said.and_then(|said| said.get("used")?.as_array()).into_iter().flatten();
+        let admission_terms = place.as_ref().and_then(|place| place.terms);
+        let invite = admission_terms
+            .and_then(|admission_terms| admission_terms.get("invite")?.as_str()?.parse().ok());
+        let used = admission_terms
+            .and_then(|admission_terms| admission_terms.get("used")?.as_array())
+            .into_iter()
+            .flatten();
         let used = used.take(USED_MAX).filter_map(|used| {
             let (by, since) = (used.get(0)?.as_str()?, used.get(1)?.as_u64()?);
             Some((by.parse().ok()?, Hlc(since).min(admitted.at)))
@@ -55,32 +63,32 @@ impl Member {
             id,
             name: given_name.clone(),
             given_name,
-            standing: Standing::Member,
+            standing: MembershipState::Member,
             addresses,
             seen,
-            sealing: sealing(id, document),
+            sealing: sealing_key(id, document),
             host_key: HostKey::of(id, document),
             admitted,
             since: place.as_ref().map_or(admitted.at, |place| place.since),
             claim,
             own_claim: claim,
-            replaces: place.as_ref().and_then(Place::replaces),
+            replaces: place.as_ref().and_then(MemberTenure::replaces),
             admitted_by: place.as_ref().map_or(id, |_| admission.dot.writer.node),
             admission: place.as_ref().map(|place| place.admission.dot),
             invite,
             used,
             accepted: acceptance::read(document, invite),
             unaccepted: None,
-            left: place.and_then(|place| place.left).map(Ending::of),
+            left: place.and_then(|place| place.left).map(MembershipStamp::of),
             removals,
-            objects: removal::objects(id, document),
+            objects: removal::has_refuted(id, document),
             is_final: false,
         })
     }
 }
 
 /// Returns a member's sealing key. Only values written by the member itself count.
-fn sealing(id: NodeId, document: &Document) -> Option<SealingId> {
+fn sealing_key(id: NodeId, document: &Document) -> Option<SealingId> {
     let own = document.siblings(SEALING).filter(|change| change.dot.writer.node == id);
     let key = |text: &str| text.split_once('.')?.0.parse().ok();
     own.filter_map(|change| key(change.set.get(SEALING)?.as_str()?)).last()

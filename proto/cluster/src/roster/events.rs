@@ -1,6 +1,6 @@
 //! User-facing events derived from roster changes.
 
-use super::{Ending, Member, Roster, Standing};
+use super::{Member, MembershipStamp, MembershipState, Roster};
 
 /// A roster change that is reported to users.
 #[derive(Debug, Clone, PartialEq)]
@@ -8,11 +8,11 @@ pub enum RosterEvent {
     /// A node was admitted.
     Joined(Member),
     /// A node left.
-    Left(Member, Ending),
+    Left(Member, MembershipStamp),
     /// A node was removed.
-    Removed(Member, Ending),
+    Removed(Member, MembershipStamp),
     /// A node refuted its removal, which now needs a second member's vote.
-    Objected(Member, Ending),
+    Objected(Member, MembershipStamp),
     /// A node's display name changed. Carries the old name.
     Renamed(Member, String),
     /// The cluster was renamed. Carries the old name.
@@ -35,17 +35,21 @@ impl Roster {
             let before = earlier.member(&member.id);
             match (&member.standing, before.map(|before| &before.standing)) {
                 (standing, Some(before)) if standing == before => {}
-                (Standing::Removed(_) | Standing::Member, Some(Standing::Removed(_))) => {}
-                (Standing::Member, _) => events.push(RosterEvent::Joined(member.clone())),
-                (Standing::Left(e), _) => {
+                (
+                    MembershipState::Removed(_) | MembershipState::Member,
+                    Some(MembershipState::Removed(_)),
+                ) => {}
+                (MembershipState::Member, _) => events.push(RosterEvent::Joined(member.clone())),
+                (MembershipState::Left(e), _) => {
                     events.push(RosterEvent::Left(member.clone(), e.clone()));
                 }
-                (Standing::Removed(e), _) => {
+                (MembershipState::Removed(e), _) => {
                     events.push(RosterEvent::Removed(member.clone(), e.clone()));
                 }
             }
-            let objected = member.asked_out();
-            let objected = objected.filter(|_| before.is_none_or(|b| b.asked_out().is_none()));
+            let objected = member.pending_removal();
+            let objected =
+                objected.filter(|_| before.is_none_or(|b| b.pending_removal().is_none()));
             events.extend(objected.map(|e| RosterEvent::Objected(member.clone(), e.clone())));
             let before_name = before.filter(|b| b.name != member.name && member.is_current());
             events

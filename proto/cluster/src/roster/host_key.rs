@@ -26,7 +26,7 @@ impl HostKey {
 
     /// Returns the edit that publishes this key. `number` makes the value differ even if another
     /// member wrote the same key there.
-    pub fn publishing(self, number: u32) -> Edit {
+    pub fn publish_edit(self, number: u32) -> Edit {
         let field = FIELD.parse().expect("a word is the name of a field");
         Edit { set: [(field, format!("{self} {number}").into())].into(), ..Edit::default() }
     }

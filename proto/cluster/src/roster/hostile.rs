@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use peerage_crdt::{Actor, Deeds, Edit, FIELDS_MAX, Replica, SignedChange};
+use peerage_crdt::{Actor, AuditScope, Edit, FIELDS_MAX, Replica, SignedChange};
 use peerage_types::time::Now;
 use serde_json::json;
 
 use super::records::edit;
 use super::tests::{fleet, id, merge, replica, write, write_as};
-use super::{Roster, Standing, admission_chain, member_path, strangers};
+use super::{MembershipState, Roster, admission_chain, member_path, unadmitted_signers};
 
 const NOW: Now = Now { mono: Duration::ZERO, wall_ms: 9000 };
 
 /// A member must not be able to block its removal by filling its record up to the document limit.
 #[test]
-fn a_member_that_fills_its_record_is_removed() {
+fn member_with_full_record_can_be_removed() {
     let (mut honest, record) = (fleet(2), member_path(&id(2)));
     for part in 0..8 {
         let junk = (0..FIELDS_MAX / 8).map(|n| (format!("j{part}x{n}").parse().unwrap(), json!(0)));
@@ -29,7 +29,7 @@ fn a_member_that_fills_its_record_is_removed() {
 /// Overwriting an admission must neither hide a member from `remove` nor cost another member its
 /// claim to its name.
 #[test]
-fn nobody_writes_over_an_admission() {
+fn admission_cannot_be_overwritten() {
     let mut honest = fleet(3);
     let claims =
         |replica: &Replica| Vec::from_iter(Roster::of(replica).all().map(|m| (m.id, m.claim)));
@@ -49,7 +49,7 @@ fn nobody_writes_over_an_admission() {
 /// A member must not regain removal number 1 by replacing its first removal with a backdated one of
 /// another number.
 #[test]
-fn the_number_of_a_removal_stays_used() {
+fn removal_number_stays_used() {
     let mut honest = fleet(4);
     for (n, number, wall_ms) in [(3, 1, 200), (3, 9, 100), (4, 1, 300)] {
         let removal = edit([("removed", json!({ "number": number }))]);
@@ -58,44 +58,47 @@ fn the_number_of_a_removal_stays_used() {
         merge(&mut honest, written.unwrap().0.change.unwrap());
     }
     let roster = Roster::of(&honest);
-    assert!(roster.member(&id(4)).unwrap().may_object());
-    assert_eq!(roster.member(&id(3)).unwrap().removed_alone_by(), Some(id(2)), "it counts as one vote");
+    assert!(roster.member(&id(4)).unwrap().can_refute());
+    assert_eq!(
+        roster.member(&id(3)).unwrap().removed_alone_by(),
+        Some(id(2)),
+        "it counts as one vote"
+    );
 }
 
 /// A member signs a setting with the sequence number of an earlier admission or removal. That
 /// equivocation must not undo either.
 #[test]
-fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
+fn equivocation_does_not_undo_admission_or_removal() {
     let admission = Roster::default().admission(&id(4), &"pve-4".parse().unwrap(), &[], None, 50);
-    for (n, said) in [(4, admission), (3, Roster::default().removal(id(2), 50))] {
+    for (n, original_edit) in [(4, admission), (3, Roster::default().removal(id(2), 50))] {
         let mut witness = fleet(3);
-        let first = write(&mut replica(2), &member_path(&id(n)), said, 50);
+        let first = write(&mut replica(2), &member_path(&id(n)), original_edit, 50);
         merge(&mut witness, first.clone());
-        let before = standings(&witness);
+        let before = statuses(&witness);
 
-        let twin = twin_of(&first);
-        let testimony = witness.merge(twin.clone(), false, NOW).testimony;
-        assert_ne!(standings(&witness), before, "the conflicting change replaced it");
-        let written =
-            testimony.into_iter().map(|(path, edit)| write(&mut witness, &path, edit, 60));
+        let conflicting = conflicting_change(&first);
+        let proof = witness.merge(conflicting.clone(), false, NOW).testimony;
+        assert_ne!(statuses(&witness), before, "the conflicting change replaced it");
+        let written = proof.into_iter().map(|(path, edit)| write(&mut witness, &path, edit, 60));
         let written: Vec<SignedChange> = written.collect();
 
         // This node never held the first change.
         let mut late = fleet(3);
-        for change in written.iter().chain([&twin]) {
+        for change in written.iter().chain([&conflicting]) {
             merge(&mut late, SignedChange::verify(change.bytes()).unwrap());
         }
         for node in [&witness, &late] {
-            assert_eq!(standings(node), before);
-            assert_eq!(node.signed_twice().get(&id(2)), Some(&1));
+            assert_eq!(statuses(node), before);
+            assert_eq!(node.equivocators().get(&id(2)), Some(&1));
             assert!(
-                Deeds::of(node, id(2), 8000, 9000)
+                AuditScope::of(node, id(2), 8000, 9000)
                     .changes(node)
-                    .any(|deed| deed.hash() == first.hash())
+                    .any(|entry| entry.hash() == first.hash())
             );
             assert!(!admission_chain(node, &id(n), 4).is_empty());
         }
-        assert_eq!(witness.contents(), late.contents());
+        assert_eq!(witness.content_fingerprint(), late.content_fingerprint());
         assert!(late.merge(first, false, NOW).testimony.is_empty(), "it is said once");
         // The same proof is invalid in another member's record.
         for change in written {
@@ -107,18 +110,18 @@ fn a_second_change_under_its_number_takes_back_no_admission_and_no_removal() {
 }
 
 /// Returns an equivocating change of node 2 that wins over `first` on all nodes.
-fn twin_of(first: &SignedChange) -> SignedChange {
+fn conflicting_change(first: &SignedChange) -> SignedChange {
     let other = |n| write(&mut replica(2), &"x".parse().unwrap(), edit([("n", json!(n))]), 50);
-    (0..).map(other).find(|twin| twin.hash() < first.hash()).unwrap()
+    (0..).map(other).find(|conflicting| conflicting.hash() < first.hash()).unwrap()
 }
 
-fn standings(replica: &Replica) -> Vec<(String, Standing)> {
+fn statuses(replica: &Replica) -> Vec<(String, MembershipState)> {
     Roster::of(replica).all().map(|member| (member.name.clone(), member.standing.clone())).collect()
 }
 
 /// Changes signed with keys that a member invented must be reverted along with its own.
 #[test]
-fn what_made_up_keys_wrote_is_taken_back_with_the_deeds_of_a_member() {
+fn changes_by_unadmitted_keys_are_reverted() {
     let (mut honest, path) = (fleet(2), "x".parse().unwrap());
     // The member admits node 3. Keys 20 and 21 admit each other.
     for (by, n) in [(2, 3), (20, 21), (21, 20)] {
@@ -129,7 +132,8 @@ fn what_made_up_keys_wrote_is_taken_back_with_the_deeds_of_a_member() {
     write_as(&mut honest, 3, &"y".parse().unwrap(), edit([("n", json!(1))]), 60);
     write_as(&mut honest, 21, &path, edit([("n", json!(1))]), 60);
 
-    assert_eq!(strangers(&honest), [id(20), id(21)].into());
-    let deeds = Deeds::of(&honest, id(2), 8000, 9000).and_all_of(strangers(&honest));
-    assert_eq!(Vec::from_iter(deeds.undoing(&honest, None).map(|(path, _)| path)), [&path]);
+    assert_eq!(unadmitted_signers(&honest), [id(20), id(21)].into());
+    let audit =
+        AuditScope::of(&honest, id(2), 8000, 9000).with_signers(unadmitted_signers(&honest));
+    assert_eq!(Vec::from_iter(audit.undo_plans(&honest, None).map(|(path, _)| path)), [&path]);
 }

@@ -30,7 +30,8 @@ pub struct InviteRecord {
 impl InviteRecord {
     /// Reads the record of an invitation.
     pub(super) fn read(id: InviteId, document: &Document) -> Self {
-        let terms = signed(document).filter(|invitation| invitation.terms().invite == id);
+        let terms =
+            read_signed_terms(document).filter(|invitation| invitation.terms().invite == id);
         Self {
             id,
             terms: terms.map(|invitation| invitation.terms().clone()),
@@ -49,7 +50,7 @@ impl InviteRecord {
     }
 }
 
-fn signed(document: &Document) -> Option<Invitation> {
+fn read_signed_terms(document: &Document) -> Option<Invitation> {
     let bytes = |field| BASE64URL_NOPAD.decode(document.value(field)?.as_str()?.as_bytes()).ok();
     let signature: [u8; SIGNATURE_LEN] = bytes(SIGNATURE)?.try_into().ok()?;
     Invitation::verify(&bytes(TERMS)?, &signature).ok()
@@ -58,7 +59,7 @@ fn signed(document: &Document) -> Option<Invitation> {
 impl Roster {
     /// Returns the edit that records an invitation, for [`invite_path`](super::invite_path).
     /// Written by the issuer, or by an admitting member that finds no record.
-    pub fn inviting(invitation: &Invitation) -> Edit {
+    pub fn invite_edit(invitation: &Invitation) -> Edit {
         edit([
             (TERMS, json!(BASE64URL_NOPAD.encode(invitation.body()))),
             (SIGNATURE, json!(BASE64URL_NOPAD.encode(invitation.signature()))),
@@ -66,7 +67,7 @@ impl Roster {
     }
 
     /// Returns the edit that revokes an invitation, for [`invite_path`](super::invite_path).
-    pub fn revoking() -> Edit {
+    pub fn revoke_edit() -> Edit {
         edit([(REVOKED, json!(true))])
     }
 }
@@ -81,12 +82,12 @@ mod tests {
 
     fn read_back(invitation: &Invitation, as_id: InviteId) -> InviteRecord {
         let mut replica = replica(9);
-        write(&mut replica, &invite_path(&as_id), Roster::inviting(invitation), 1);
+        write(&mut replica, &invite_path(&as_id), Roster::invite_edit(invitation), 1);
         Roster::of(&replica).invite(&as_id).expect("it is on record").clone()
     }
 
     #[test]
-    fn an_invitation_on_record_says_what_its_issuer_signed_whoever_wrote_it_down() {
+    fn record_keeps_signed_terms_regardless_of_writer() {
         let invitation = invitation(&Keypair::from_seed([1; 32]), InviteId([7; 32]), 3);
         let record = read_back(&invitation, InviteId([7; 32]));
         assert_eq!(record.terms.as_ref(), Some(invitation.terms()));
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_terms_of_one_invitation_say_nothing_of_another() {
+    fn terms_of_another_invitation_are_ignored() {
         let invitation = invitation(&Keypair::from_seed([1; 32]), InviteId([7; 32]), 3);
         let record = read_back(&invitation, InviteId([8; 32]));
         assert_eq!((record.terms, record.revoked), (None, false));

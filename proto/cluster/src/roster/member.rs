@@ -11,7 +11,7 @@ use peerage_types::time::Hlc;
 
 use super::HostKey;
 use super::Roster;
-use super::name::cut;
+use super::name::truncate;
 
 /// Maximum number of observed addresses kept per member, besides its advertised ones.
 pub const SEEN_MAX: usize = 2;
@@ -24,11 +24,11 @@ pub const USED_MAX: usize = 16;
 const REPLACED_BY: &str = "join --replace";
 
 /// The value of [`Actor::via`](peerage_crdt::Actor::via) for changes caused by a join.
-pub const JOIN_DOOR: &str = "join";
+pub const VIA_JOIN: &str = "join";
 
 /// Who signed a leave, removal or acceptance, and when.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ending {
+pub struct MembershipStamp {
     /// The node on which it was requested, and which signed it.
     pub by: NodeId,
     /// The requesting user.
@@ -37,32 +37,32 @@ pub struct Ending {
     pub at_ms: u64,
 }
 
-impl Ending {
+impl MembershipStamp {
     pub(super) fn of(change: &SignedChange) -> Self {
         let who = match &*change.actor.via {
-            JOIN_DOOR => REPLACED_BY,
+            VIA_JOIN => REPLACED_BY,
             _ => &change.actor.who,
         };
-        Self { by: change.dot.writer.node, who: cut(who), at_ms: change.at.wall_ms() }
+        Self { by: change.dot.writer.node, who: truncate(who), at_ms: change.at.wall_ms() }
     }
 }
 
-impl Ending {
+impl MembershipStamp {
     /// Formats the user and node: `root on pve-1`.
-    pub fn in_words(&self, roster: &Roster) -> String {
+    pub fn describe(&self, roster: &Roster) -> String {
         format!("{} on {}", self.who, roster.name_of(&self.by))
     }
 }
 
 /// A node's membership status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum MembershipState {
     /// A current member.
     Member,
     /// Left voluntarily; may rejoin with Join Information.
-    Left(Ending),
+    Left(MembershipStamp),
     /// Removed; its key is banned permanently.
-    Removed(Ending),
+    Removed(MembershipStamp),
 }
 
 /// One member's vote to remove a node.
@@ -74,7 +74,7 @@ pub struct Removal {
     /// node, each number counts as used.
     pub(super) numbers: BTreeSet<u64>,
     /// Who requested the removal.
-    pub asked: Ending,
+    pub asked: MembershipStamp,
 }
 
 /// Why a member cannot admit nodes.
@@ -102,7 +102,7 @@ pub struct Member {
     /// The assigned name.
     pub given_name: String,
     /// Whether the node is a member, has left or was removed.
-    pub standing: Standing,
+    pub standing: MembershipState,
     /// The advertised addresses, best first; at most [`ADDRESSES_MAX`](super::ADDRESSES_MAX).
     pub addresses: Vec<Address>,
     /// Source addresses observed by the admitting member, other than the advertised ones; at most
@@ -135,11 +135,11 @@ pub struct Member {
     /// [`USED_MAX`] are kept.
     pub(super) used: Vec<(InviteId, Hlc)>,
     /// Who accepted the member after it joined beyond its invitation's use limit.
-    pub accepted: Option<Ending>,
+    pub accepted: Option<MembershipStamp>,
     /// Why the member cannot admit nodes until it is accepted, or `None` if it can.
     pub unaccepted: Option<Unaccepted>,
     /// The node's leave, or `None` if it has been readmitted since.
-    pub(super) left: Option<Ending>,
+    pub(super) left: Option<MembershipStamp>,
     /// The votes to remove the node, earliest first.
     pub removals: Vec<Removal>,
     /// Whether the node has refuted its removal.
@@ -152,7 +152,7 @@ pub(super) const SEALING: &str = "sealing";
 
 /// Returns the edit that publishes a member's sealing key in its own record. `number` makes the
 /// value differ even if another member, whose write does not count, wrote the same key there.
-pub fn publishing(key: SealingId, number: u32) -> Edit {
+pub fn sealing_key_edit(key: SealingId, number: u32) -> Edit {
     let field = SEALING.parse().expect("a word is the name of a field");
     Edit { set: [(field, format!("{key}.{number}").into())].into(), ..Edit::default() }
 }
@@ -164,39 +164,39 @@ impl Member {
     }
 
     /// Returns the leave or removal that ended the membership, if any.
-    pub fn ending(&self) -> Option<&Ending> {
+    pub fn ending(&self) -> Option<&MembershipStamp> {
         match &self.standing {
-            Standing::Member => None,
-            Standing::Left(ending) | Standing::Removed(ending) => Some(ending),
+            MembershipState::Member => None,
+            MembershipState::Left(ending) | MembershipState::Removed(ending) => Some(ending),
         }
     }
 
     /// Whether the node is a current member.
     pub fn is_current(&self) -> bool {
-        self.standing == Standing::Member
+        self.standing == MembershipState::Member
     }
 
     /// Returns the advertised addresses, followed by the observed ones.
-    pub fn places(&self) -> Vec<Address> {
+    pub fn all_addresses(&self) -> Vec<Address> {
         let seen = self.seen.iter().copied().map(Address::Ip);
         let seen = seen.filter(|seen| !self.addresses.contains(seen));
         self.addresses.iter().cloned().chain(seen).collect()
     }
 
     /// Returns when the node first used `invite`, if it did.
-    pub(super) fn came_by(&self, invite: &InviteId) -> Option<Hlc> {
+    pub(super) fn invite_used_at(&self, invite: &InviteId) -> Option<Hlc> {
         let now = self.invite.iter().map(|by| (*by, self.since));
         let uses = now.chain(self.used.iter().copied());
         uses.filter(|(by, _)| by == invite).map(|(_, since)| since).min()
     }
 
     /// Returns every invitation that the node has used.
-    pub(super) fn came_by_each(&self) -> BTreeSet<InviteId> {
+    pub(super) fn invites_used(&self) -> BTreeSet<InviteId> {
         self.invite.into_iter().chain(self.used.iter().map(|(by, _)| *by)).collect()
     }
 
     /// Returns the used invitations to record in the node's next admission.
-    pub(super) fn used(&self) -> Vec<(InviteId, Hlc)> {
+    pub(super) fn invite_history(&self) -> Vec<(InviteId, Hlc)> {
         let now = self.invite.map(|by| (by, self.since));
         let mut used: Vec<_> = self.used.iter().copied().chain(now).collect();
         used.drain(..used.len().saturating_sub(USED_MAX));

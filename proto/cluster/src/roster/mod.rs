@@ -12,19 +12,19 @@
 mod acceptance;
 mod decode;
 mod events;
-mod evidence;
 mod host_key;
 #[cfg(test)]
 mod hostile;
 mod invites;
 mod member;
+mod membership_proof;
 mod name;
 mod precedence;
 mod records;
 mod removal;
-mod strangers;
 #[cfg(test)]
 mod tests;
+mod unadmitted;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,22 +32,26 @@ use std::sync::Arc;
 use peerage_crdt::{Document, Path, Replica};
 use peerage_types::id::{InviteId, NodeId};
 
-use self::name::cut;
+use self::name::truncate;
 use self::records::{invite_at, member_at};
 
 pub use self::events::RosterEvent;
-pub use self::evidence::{admission_chain, admissions_by, ending_of, endings_in, is_admission};
 pub use self::host_key::HostKey;
 pub use self::invites::InviteRecord;
 pub use self::member::{
-    Ending, JOIN_DOOR, Member, Removal, SEEN_MAX, Standing, USED_MAX, Unaccepted, publishing,
+    Member, MembershipStamp, MembershipState, Removal, SEEN_MAX, USED_MAX, Unaccepted, VIA_JOIN,
+    sealing_key_edit,
+};
+pub use self::membership_proof::{
+    admission_chain, admissions_by, departure_proof, filter_departure_proof, is_admission,
 };
 pub use self::name::{
-    DATACENTER_NAME_CHARS_MAX, NODE_NAME_BYTES_MAX, NameError, NodeName, datacenter_name, one_name,
+    DATACENTER_NAME_CHARS_MAX, NODE_NAME_BYTES_MAX, NameError, NodeName, datacenter_name,
+    is_same_name,
 };
 pub use self::records::{datacenter_path, invite_path, member_path};
-pub use self::removal::{ALONE_MAX, is_objection, objection_of};
-pub use self::strangers::strangers;
+pub use self::removal::{ALONE_MAX, is_refutation, refutation_of};
+pub use self::unadmitted::unadmitted_signers;
 pub use peerage_types::links::ADDRESSES_MAX;
 
 /// A name or ID does not identify exactly one member.
@@ -68,7 +72,7 @@ pub enum ResolveError {
 
 /// Returns the latest valid name in the cluster's record. An invalid name would break whatever
 /// embeds it, such as Join Information.
-fn named(document: &Document) -> String {
+fn read_cluster_name(document: &Document) -> String {
     let names = document.siblings("name").filter_map(|change| change.set.get("name")?.as_str());
     names.filter_map(|name| datacenter_name(name).ok()).last().unwrap_or_default()
 }
@@ -90,12 +94,12 @@ impl Roster {
     pub fn of(replica: &Replica) -> Self {
         let records = ["@member/", "@invite/"].map(|kind| replica.documents(kind));
         let paths = records.into_iter().flatten().map(|(path, _)| path);
-        Self::default().after(replica, paths.chain([&datacenter_path()]))
+        Self::default().with_changes(replica, paths.chain([&datacenter_path()]))
     }
 
     /// Returns the roster updated for changes at these paths. Equivalent to [`Roster::of`], but
     /// only reads the changed documents and makes one pass over the other members.
-    pub fn after<'p>(
+    pub fn with_changes<'p>(
         &self,
         replica: &Replica,
         changed: impl IntoIterator<Item = &'p Path>,
@@ -114,18 +118,18 @@ impl Roster {
                     None => roster.invites.remove(&id),
                 };
             } else if *path == datacenter_path() {
-                roster.datacenter_name = document.map(named).unwrap_or_default();
+                roster.datacenter_name = document.map(read_cluster_name).unwrap_or_default();
             }
         }
-        roster.settle_removals();
+        roster.update_removals();
         roster.current = roster.current().map(|member| member.id).collect();
-        roster.settle_claims();
-        roster.settle_names();
-        roster.settle_acceptance();
+        roster.update_claims();
+        roster.resolve_names();
+        roster.update_acceptance();
         roster
     }
 
-    fn alter(&mut self, id: &NodeId, alter: impl FnOnce(&mut Member)) {
+    fn update_member(&mut self, id: &NodeId, alter: impl FnOnce(&mut Member)) {
         if let Some(member) = self.members.get_mut(id) {
             alter(Arc::make_mut(member));
         }
@@ -168,16 +172,16 @@ impl Roster {
 
     /// Returns the current member with this display name, or else one with this assigned name.
     pub fn holder_of(&self, name: &str) -> Option<&Member> {
-        let given = || self.current().find(|m| one_name(&m.given_name, name));
-        self.current().find(|m| one_name(&m.name, name)).or_else(given)
+        let given = || self.current().find(|m| is_same_name(&m.given_name, name));
+        self.current().find(|m| is_same_name(&m.name, name)).or_else(given)
     }
 
     /// Returns the member that won the conflict over `member`'s assigned name. `None` if `member`
     /// has the name itself or is not a current member.
-    pub fn holder_above(&self, member: &Member) -> Option<&Member> {
+    pub fn name_conflict_winner(&self, member: &Member) -> Option<&Member> {
         let clashes = member.is_current() && member.name != member.given_name;
         clashes
-            .then(|| self.current().find(|other| one_name(&other.name, &member.given_name)))
+            .then(|| self.current().find(|other| is_same_name(&other.name, &member.given_name)))
             .flatten()
     }
 
@@ -187,7 +191,7 @@ impl Roster {
     /// # Errors
     /// [`ResolveError`].
     pub fn resolve(&self, text: &str) -> Result<&Member, ResolveError> {
-        let named = |m: &&Member| one_name(&m.name, text);
+        let named = |m: &&Member| is_same_name(&m.name, text);
         let by_name = self.current().find(named).or_else(|| self.all().filter(named).last());
         if let Some(member) = by_name {
             return Ok(member);
@@ -197,9 +201,9 @@ impl Roster {
         let by_id: Vec<_> = by_id.filter(|_| text.len() >= 4).collect();
         match by_id[..] {
             [member] => Ok(member),
-            [] => Err(ResolveError::Nobody(cut(text))),
+            [] => Err(ResolveError::Nobody(truncate(text))),
             _ => Err(ResolveError::Ambiguous {
-                text: cut(text),
+                text: truncate(text),
                 candidates: by_id.iter().map(|m| m.name.clone()).collect(),
             }),
         }
@@ -217,6 +221,6 @@ impl Roster {
 
     /// Returns the nodes admitted with an invitation.
     pub fn admitted_with(&self, id: &InviteId) -> impl Iterator<Item = NodeId> {
-        self.members.values().filter(move |m| m.came_by(id).is_some()).map(|m| m.id)
+        self.members.values().filter(move |m| m.invite_used_at(id).is_some()).map(|m| m.id)
     }
 }

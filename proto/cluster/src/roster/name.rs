@@ -31,19 +31,17 @@ pub enum NameError {
     #[error("{0:?} cannot name a node: it reads as an address; choose a name with a letter in it")]
     Address(String),
     /// Not a valid cluster name.
-    #[error(
-        "{0:?} cannot name a cluster: use 1 to 64 characters, none of them control characters"
-    )]
+    #[error("{0:?} cannot name a cluster: use 1 to 64 characters, none of them control characters")]
     DataCenter(String),
 }
 
 /// Loopback host names. Compared case-insensitively with the first label, so
 /// `localhost.localdomain` matches too.
-const OF_EVERY_HOST: [&str; 5] =
+const LOOPBACK_NAMES: [&str; 5] =
     ["localhost", "localhost4", "localhost6", "ip6-localhost", "ip6-loopback"];
 
 /// A node's name: unique in its cluster, and changeable. Case is preserved but ignored in
-/// comparisons ([`one_name`]), as in DNS (RFC 4343). It may have several labels
+/// comparisons ([`is_same_name`]), as in DNS (RFC 4343). It may have several labels
 /// (`web1.example.org`) and underscores, which hosts use although RFC 1123 forbids them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -61,7 +59,7 @@ impl FromStr for NodeName {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         if text.parse::<IpAddr>().is_ok() || is_number(text) {
-            return Err(NameError::Address(cut(text)));
+            return Err(NameError::Address(truncate(text)));
         }
         let fits = text.len() <= NODE_NAME_BYTES_MAX
             && text.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -69,10 +67,10 @@ impl FromStr for NodeName {
             && !text.ends_with('.')
             && !text.contains("..");
         if !fits {
-            return Err(NameError::Node(cut(text)));
+            return Err(NameError::Node(truncate(text)));
         }
         let label = text.split('.').next().unwrap_or_default();
-        if OF_EVERY_HOST.iter().any(|name| one_name(name, label)) {
+        if LOOPBACK_NAMES.iter().any(|name| is_same_name(name, label)) {
             return Err(NameError::OfEveryHost(text.to_owned()));
         }
         Ok(Self(text.to_owned()))
@@ -87,7 +85,7 @@ fn is_number(text: &str) -> bool {
 }
 
 /// Compares two names, ignoring ASCII case.
-pub fn one_name(one: &str, other: &str) -> bool {
+pub fn is_same_name(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other)
 }
 
@@ -120,10 +118,10 @@ pub fn datacenter_name(text: &str) -> Result<String, NameError> {
     let fits = !name.is_empty()
         && name.chars().count() <= DATACENTER_NAME_CHARS_MAX
         && !name.chars().any(char::is_control);
-    if fits { Ok(name.to_owned()) } else { Err(NameError::DataCenter(cut(text))) }
+    if fits { Ok(name.to_owned()) } else { Err(NameError::DataCenter(truncate(text))) }
 }
 
 /// Truncates a string for use in an error message.
-pub(super) fn cut(text: &str) -> String {
+pub(super) fn truncate(text: &str) -> String {
     text.chars().take(80).collect()
 }

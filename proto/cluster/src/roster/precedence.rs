@@ -34,7 +34,7 @@ use peerage_types::time::Hlc;
 use serde_json::{Value, json};
 
 use super::records::{ADMITTED, AGAIN, LEFT};
-use super::{Member, Removal, Roster, Standing, one_name};
+use super::{Member, MembershipState, Removal, Roster, is_same_name};
 
 /// The key in an admission's value that names the replaced member.
 const REPLACES: &str = "replaces";
@@ -45,7 +45,7 @@ const SUCCESSION_MAX: usize = 64;
 /// The start times of a node's membership and name claim, or of its last ones if it is no longer a
 /// member.
 #[derive(Debug, Clone)]
-pub(super) struct Place<'d> {
+pub(super) struct MemberTenure<'d> {
     /// The admitting change.
     pub(super) admission: &'d SignedChange,
     /// The value of the latest admission, which names the invitations used.
@@ -58,15 +58,16 @@ pub(super) struct Place<'d> {
     pub(super) left: Option<&'d SignedChange>,
 }
 
-impl<'d> Place<'d> {
+impl<'d> MemberTenure<'d> {
     /// Reads the tenure from the record of a node whose assigned name is `given`. Returns `None` if
     /// it was never admitted.
     pub(super) fn read(id: NodeId, document: &'d Document, given: &str) -> Option<Self> {
         let is_own = |change: &&SignedChange| change.dot.writer.node == id;
-        let first = setting(document, ADMITTED).filter(|change| !is_own(change) || founds(change));
+        let first = changes_setting(document, ADMITTED)
+            .filter(|change| !is_own(change) || is_founding(change));
         let first: Vec<_> = first.collect();
-        let again = setting(document, AGAIN).filter(|change| !is_own(change));
-        let left = setting(document, LEFT).filter(is_own).last();
+        let again = changes_setting(document, AGAIN).filter(|change| !is_own(change));
+        let left = changes_setting(document, LEFT).filter(is_own).last();
         let counts = |change: &&SignedChange| left.is_none_or(|left| change.stamp() > left.stamp());
         let valid = first.iter().copied().filter(counts);
         let again: Vec<_> = again.filter(counts).collect();
@@ -79,7 +80,7 @@ impl<'d> Place<'d> {
         let gives = |change: &&SignedChange| {
             change.set.get("name").and_then(Value::as_str).is_some_and(|name| name == given)
         };
-        let named = setting(document, "name").find(gives).map_or(since, |change| change.at);
+        let named = changes_setting(document, "name").find(gives).map_or(since, |change| change.at);
         Some(Self {
             admission,
             terms: first.last().and_then(|change| change.set.get(ADMITTED)),
@@ -98,11 +99,11 @@ impl<'d> Place<'d> {
 
 /// Returns the change that admitted a node.
 pub(super) fn admission_of(node: NodeId, document: &Document) -> Option<&SignedChange> {
-    Place::read(node, document, "").map(|place| place.admission)
+    MemberTenure::read(node, document, "").map(|place| place.admission)
 }
 
 /// Whether `admission` is the founder's self-admission that created the cluster.
-pub(super) fn founds(admission: &SignedChange) -> bool {
+pub(super) fn is_founding(admission: &SignedChange) -> bool {
     let at_ms = admission.set.get(ADMITTED).and_then(|admitted| admitted["at_ms"].as_u64());
     let founded = |at_ms| DataCenterId::founded(&admission.dot.writer.node, at_ms);
     at_ms.map(founded) == Some(admission.datacenter)
@@ -110,19 +111,19 @@ pub(super) fn founds(admission: &SignedChange) -> bool {
 
 /// Returns the changes that set `field`, earliest first: its siblings, and those quoted in
 /// equivocation proofs.
-pub(super) fn setting<'d>(
+pub(super) fn changes_setting<'d>(
     document: &'d Document,
     field: &'static str,
 ) -> impl Iterator<Item = &'d SignedChange> {
     let siblings = document.siblings(field).filter(|change| change.set.contains_key(field));
-    let mut all: Vec<_> = siblings.chain(document.quoted(field)).collect();
+    let mut all: Vec<_> = siblings.chain(document.quoted_changes(field)).collect();
     all.sort_by_key(|change| (change.stamp(), change.hash()));
     all.dedup_by_key(|change| change.hash());
     all.into_iter()
 }
 
 /// Lowercases a name, without allocating if it is lowercase already.
-fn folded(name: &str) -> Cow<'_, str> {
+fn fold_case(name: &str) -> Cow<'_, str> {
     match name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         true => name.to_ascii_lowercase().into(),
         false => name.into(),
@@ -131,14 +132,14 @@ fn folded(name: &str) -> Cow<'_, str> {
 
 impl Roster {
     /// Transfers the name claims of replaced members to their replacements.
-    pub(super) fn settle_claims(&mut self) {
+    pub(super) fn update_claims(&mut self) {
         let differs = |member: &Member| {
             let claim = self.claim_of(member);
             (claim != member.claim).then_some((member.id, claim))
         };
         let claims: Vec<_> = self.all().filter_map(differs).collect();
         for (id, claim) in claims {
-            self.alter(&id, |member| member.claim = claim);
+            self.update_member(&id, |member| member.claim = claim);
         }
     }
 
@@ -146,7 +147,7 @@ impl Roster {
         let mut claim = member.own_claim;
         let mut holder = member;
         for _ in 0..SUCCESSION_MAX {
-            let Some(before) = self.replaced_by(holder) else { break };
+            let Some(before) = self.predecessor(holder) else { break };
             claim = claim.min(before.own_claim);
             holder = before;
         }
@@ -156,20 +157,20 @@ impl Roster {
     /// Returns the member of the same name that this one replaced. The admitting node must have
     /// written the removal immediately before the admission, so the claim of a member that was
     /// removed earlier cannot be stolen.
-    fn replaced_by(&self, member: &Member) -> Option<&Member> {
+    fn predecessor(&self, member: &Member) -> Option<&Member> {
         let before = self.member(&member.replaces?)?;
         let Dot { writer, seq } = member.admission?;
         let is_for_it =
             |removal: &Removal| removal.dot.writer == writer && removal.dot.seq + 1 == seq;
         let is_for_it = before.removals.iter().any(is_for_it);
-        let is_out = matches!(before.standing, Standing::Removed(_));
-        let is_its_name = one_name(&before.given_name, &member.given_name);
+        let is_out = matches!(before.standing, MembershipState::Removed(_));
+        let is_its_name = is_same_name(&before.given_name, &member.given_name);
         (is_for_it && is_out && is_its_name).then_some(before)
     }
 
     /// Gives every name to the member with the earliest claim.
-    pub(super) fn settle_names(&mut self) {
-        let claims = self.current().map(|it| (folded(&it.given_name), it.claim, it.id));
+    pub(super) fn resolve_names(&mut self) {
+        let claims = self.current().map(|it| (fold_case(&it.given_name), it.claim, it.id));
         let mut claims = Vec::from_iter(claims);
         claims.sort_unstable();
         let later = claims.windows(2).filter(|pair| pair[0].0 == pair[1].0);
@@ -186,7 +187,7 @@ impl Roster {
         };
         let renamed: Vec<_> = self.all().filter_map(renamed).collect();
         for (id, name) in renamed {
-            self.alter(&id, |member| member.name = name);
+            self.update_member(&id, |member| member.name = name);
         }
     }
 
@@ -208,7 +209,7 @@ mod tests {
 
     use super::*;
     use crate::roster::tests::{id, merge, replica, write, write_as};
-    use crate::roster::{JOIN_DOOR, NodeName, member_path};
+    use crate::roster::{NodeName, VIA_JOIN, member_path};
 
     fn admit(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
         let edit = admission(replica, n, name, wall_ms);
@@ -221,11 +222,11 @@ mod tests {
     }
 
     fn leave(replica: &mut Replica, n: u8, wall_ms: u64) -> SignedChange {
-        write_as(replica, n, &member_path(&id(n)), Roster::leaving(wall_ms), wall_ms)
+        write_as(replica, n, &member_path(&id(n)), Roster::leave_edit(wall_ms), wall_ms)
     }
 
     fn rename(replica: &mut Replica, n: u8, name: &str, wall_ms: u64) -> SignedChange {
-        let edit = Roster::renaming(&name.parse().unwrap());
+        let edit = Roster::rename_edit(&name.parse().unwrap());
         write(replica, &member_path(&id(n)), edit, wall_ms)
     }
 
@@ -235,7 +236,7 @@ mod tests {
 
     /// A joiner's first response is lost, and the next seed does not know of its admission.
     #[test]
-    fn one_admitted_again_by_a_seed_that_had_not_heard_of_it_keeps_its_place() {
+    fn duplicate_admission_keeps_the_original_claim() {
         let (mut a, mut b, mut c) = (replica(1), replica(2), replica(9));
         let first = admit(&mut a, 3, "web", 1000);
         let other = admit(&mut c, 4, "web", 2000);
@@ -249,7 +250,7 @@ mod tests {
     /// A node leaves and another takes its name. A member that does not know of the leave then
     /// readmits the first node.
     #[test]
-    fn one_that_left_gave_its_name_free_whatever_its_next_admitter_knew() {
+    fn leaving_frees_the_name_despite_stale_readmission() {
         let (mut a, mut b) = (replica(1), replica(2));
         let first = admit(&mut a, 3, "web", 1000);
         merge(&mut b, first);
@@ -263,7 +264,7 @@ mod tests {
     /// The oldest member is renamed to a name that the other side of a partition has already given
     /// to a new node.
     #[test]
-    fn who_is_renamed_claims_its_name_from_then_on_however_old_a_member_it_is() {
+    fn rename_starts_a_new_claim() {
         let (mut a, mut b) = (replica(1), replica(2));
         let oldest = admit(&mut a, 3, "db", 1000);
         merge(&mut b, oldest);
@@ -278,7 +279,7 @@ mod tests {
 
     /// A reinstalled host must not lose its name to a member that lost the original conflict.
     #[test]
-    fn who_takes_the_place_of_a_removed_member_takes_over_its_claim() {
+    fn replacement_inherits_the_claim() {
         let mut a = replica(1);
         let mut b = replica(2);
         admit(&mut a, 3, "web", 1000);
@@ -290,9 +291,9 @@ mod tests {
 
     fn replace(replica: &mut Replica, old: u8, new: u8, name: &str, wall_ms: u64) {
         let removal = Roster::of(replica).removal(replica.node_id(), wall_ms);
-        let anew = Roster::in_place_of(&id(old), admission(replica, new, name, wall_ms));
-        let edits = vec![(member_path(&id(old)), removal), (member_path(&id(new)), anew)];
-        let actor = Actor { who: "pve-1".into(), via: JOIN_DOOR.into() };
+        let replacement = Roster::in_place_of(&id(old), admission(replica, new, name, wall_ms));
+        let edits = vec![(member_path(&id(old)), removal), (member_path(&id(new)), replacement)];
+        let actor = Actor { who: "pve-1".into(), via: VIA_JOIN.into() };
         let now = Now { mono: std::time::Duration::ZERO, wall_ms };
         let _ = replica.write_all(edits, actor, 1, now).expect("within the bounds");
     }
@@ -300,21 +301,21 @@ mod tests {
     /// A compromised host admits a node as the replacement of a member that was removed long ago.
     /// That must not take the name from its current holder.
     #[test]
-    fn who_names_a_member_that_went_earlier_takes_no_claim_over() {
+    fn replacing_an_earlier_removal_inherits_nothing() {
         let mut a = replica(1);
         admit(&mut a, 3, "web", 1000);
         let removal = Roster::of(&a).removal(a.node_id(), 2000);
         write(&mut a, &member_path(&id(3)), removal, 2000);
         admit(&mut a, 4, "web", 3000);
-        let anew = Roster::in_place_of(&id(3), admission(&a, 5, "web", 4000));
-        write(&mut a, &member_path(&id(5)), anew, 4000);
+        let replacement = Roster::in_place_of(&id(3), admission(&a, 5, "web", 4000));
+        write(&mut a, &member_path(&id(5)), replacement, 4000);
         assert_eq!(holder(&a, "web"), Some(id(4)));
     }
 
     /// A compromised member invents membership and claim times in an admission's value, for its own
     /// node and for itself.
     #[test]
-    fn a_time_that_a_record_tells_wins_no_name() {
+    fn times_in_field_values_do_not_win_a_name() {
         let mut a = replica(1);
         admit(&mut a, 4, "web", 2000);
         let early =
@@ -335,7 +336,7 @@ mod tests {
 
     /// Reference model of the module's rules. Replays a node's full history in timestamp order and
     /// returns its membership start, name and claim.
-    fn by_the_law<'a>(
+    fn reference_tenure<'a>(
         changes: impl Iterator<Item = &'a SignedChange>,
     ) -> Option<(Hlc, String, Hlc)> {
         let mut changes: Vec<_> = changes.collect();
@@ -361,12 +362,12 @@ mod tests {
         /// Three nodes with two names are admitted, leave and are renamed on two replicas that sync
         /// occasionally.
         #[test]
-        fn who_shows_a_name_is_by_the_law_and_the_same_on_all(
+        fn name_resolution_converges_and_matches_model(
             steps in prop::collection::vec((0..5u8, 3..6u8, 0..2usize, any::<bool>()), 1..24),
         ) {
             let mut sides = [replica(1), replica(2)];
             let mut all: Vec<SignedChange> = Vec::new();
-            let mut told = [0, 0];
+            let mut synced = [0, 0];
             for (at, (what, n, name, side)) in steps.into_iter().enumerate() {
                 let (side, wall_ms) = (usize::from(side), 1000 + 10 * at as u64);
                 let name = ["web", "db"][name];
@@ -387,14 +388,14 @@ mod tests {
                         continue;
                     }
                     3 if known.is_some_and(|member| member.given_name != name) => {
-                        Roster::renaming(&name.parse().unwrap())
+                        Roster::rename_edit(&name.parse().unwrap())
                     }
                     _ => {
                         // Sync only this side, so that the other lags behind.
-                        for change in &all[told[side]..] {
+                        for change in &all[synced[side]..] {
                             merge(&mut sides[side], change.clone());
                         }
-                        told[side] = all.len();
+                        synced[side] = all.len();
                         continue;
                     }
                 };
@@ -427,7 +428,7 @@ mod tests {
             }
             let claims = (3..6).filter_map(|n| {
                 let path = member_path(&id(n));
-                let (since, name, claim) = by_the_law(all.iter().filter(|c| c.path == path))?;
+                let (since, name, claim) = reference_tenure(all.iter().filter(|c| c.path == path))?;
                 Some((n, since, name, claim))
             });
             let claims: Vec<_> = claims.collect();

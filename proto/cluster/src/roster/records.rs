@@ -36,12 +36,12 @@ pub fn invite_path(id: &InviteId) -> Path {
 /// Edits to the roster's records. Each doc names the path to write it to.
 impl Roster {
     /// Returns the edit that creates a cluster, for [`datacenter_path`].
-    pub fn founding(name: &str, at_ms: u64) -> Edit {
+    pub fn create_cluster_edit(name: &str, at_ms: u64) -> Edit {
         edit([("name", json!(name)), ("founded_ms", json!(at_ms))])
     }
 
     /// Returns the edit that renames the cluster, for [`datacenter_path`].
-    pub fn calling(name: &str) -> Edit {
+    pub fn rename_cluster_edit(name: &str) -> Edit {
         edit([("name", json!(name))])
     }
 
@@ -61,7 +61,7 @@ impl Roster {
         }
         // The time makes two admissions by one invitation differ, so that both are written.
         let mut admitted = json!({"invite": invite, "at_ms": at_ms});
-        let used = self.member(id).map(Member::used).unwrap_or_default();
+        let used = self.member(id).map(Member::invite_history).unwrap_or_default();
         if !used.is_empty() {
             admitted["used"] = json!(used);
         }
@@ -69,7 +69,12 @@ impl Roster {
     }
 
     /// Adds the node's observed addresses to an admission, replacing those of an earlier one.
-    pub fn seen_at(&self, id: &NodeId, seen: &[SocketAddr], mut admission: Edit) -> Edit {
+    pub fn with_observed_addresses(
+        &self,
+        id: &NodeId,
+        seen: &[SocketAddr],
+        mut admission: Edit,
+    ) -> Edit {
         let seen: Vec<String> = seen.iter().take(SEEN_MAX).map(SocketAddr::to_string).collect();
         if !seen.is_empty() {
             admission.set.insert(field("seen"), json!(seen));
@@ -81,17 +86,17 @@ impl Roster {
 
     /// Returns the edit for a voluntary leave, for [`member_path`]. It counts only if the node
     /// itself writes it.
-    pub fn leaving(at_ms: u64) -> Edit {
+    pub fn leave_edit(at_ms: u64) -> Edit {
         edit([(LEFT, json!(at_ms))])
     }
 
     /// Returns the edit that renames a member, for [`member_path`].
-    pub fn renaming(name: &NodeName) -> Edit {
+    pub fn rename_edit(name: &NodeName) -> Edit {
         edit([("name", json!(name))])
     }
 
     /// Returns the edit that sets a member's addresses, best first, for [`member_path`].
-    pub fn addressing(addresses: &[Address]) -> Edit {
+    pub fn addresses_edit(addresses: &[Address]) -> Edit {
         edit([("addresses", json!(addresses))])
     }
 }

@@ -35,38 +35,43 @@ use peerage_crdt::{Document, Edit, Replica, SignedChange};
 use peerage_types::id::NodeId;
 use serde_json::json;
 
-use super::precedence::{admission_of, setting};
+use super::precedence::{admission_of, changes_setting};
 use super::records::{edit, member_at};
-use super::{Ending, Member, Removal, Roster, Standing, member_path};
+use super::{Member, MembershipStamp, MembershipState, Removal, Roster, member_path};
 
 /// Number of nodes that one member can remove on its own, even if they refute.
 pub const ALONE_MAX: u64 = 3;
 
 /// Number of votes that make a removal final.
-const WORDS: usize = 2;
+const VOTES_REQUIRED: usize = 2;
 
 /// The member record field that holds removal votes.
 const REMOVED: &str = "removed";
 /// The field in which a node refutes its removal. Like the removal field it is terminal
 /// ([`peerage_crdt::document`]): every write is kept.
-const OBJECTS: &str = "revoked";
+const REFUTATION: &str = "revoked";
 
 impl Removal {
     /// Returns the recorded votes to remove a node, one per voter, earliest first.
     pub(super) fn all(document: &Document) -> Vec<Self> {
-        let mut words = BTreeMap::new();
-        for change in setting(document, REMOVED) {
+        let mut votes = BTreeMap::new();
+        for change in changes_setting(document, REMOVED) {
             let (dot, stamp) = (change.dot, change.stamp());
-            let first = || Self { dot, stamp, numbers: BTreeSet::new(), asked: Ending::of(change) };
-            words.entry(dot.writer.node).or_insert_with(first).numbers.extend(number(change));
+            let first = || Self {
+                dot,
+                stamp,
+                numbers: BTreeSet::new(),
+                asked: MembershipStamp::of(change),
+            };
+            votes.entry(dot.writer.node).or_insert_with(first).numbers.extend(number(change));
         }
-        let mut removals: Vec<_> = words.into_values().collect();
+        let mut removals: Vec<_> = votes.into_values().collect();
         removals.sort_unstable_by_key(|removal| removal.stamp);
         removals
     }
 
     /// Returns (voter, number) for each of this vote's numbers that suffices on its own.
-    fn given(&self) -> impl Iterator<Item = (NodeId, u64)> {
+    fn solo_numbers(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.numbers.range(1..=ALONE_MAX).map(|number| (self.asked.by, *number))
     }
 }
@@ -76,8 +81,8 @@ fn number(removal: &SignedChange) -> Option<u64> {
 }
 
 /// Whether a node has refuted its removal in its own record.
-pub(super) fn objects(id: NodeId, document: &Document) -> bool {
-    setting(document, OBJECTS).any(|change| change.dot.writer.node == id)
+pub(super) fn has_refuted(id: NodeId, document: &Document) -> bool {
+    changes_setting(document, REFUTATION).any(|change| change.dot.writer.node == id)
 }
 
 /// Whether a change is a vote to remove a node.
@@ -86,25 +91,25 @@ pub(super) fn is_removal(change: &SignedChange) -> bool {
 }
 
 /// Whether a change is its writer's refutation of its own removal.
-pub fn is_objection(change: &SignedChange) -> bool {
-    change.set.contains_key(OBJECTS) && change.path == member_path(&change.dot.writer.node)
+pub fn is_refutation(change: &SignedChange) -> bool {
+    change.set.contains_key(REFUTATION) && change.path == member_path(&change.dot.writer.node)
 }
 
 /// Returns a node's refutation of its removal, if any.
-pub fn objection_of(replica: &Replica, node: &NodeId) -> Option<SignedChange> {
+pub fn refutation_of(replica: &Replica, node: &NodeId) -> Option<SignedChange> {
     let document = replica.document(&member_path(node))?;
-    setting(document, OBJECTS).find(|change| change.dot.writer.node == *node).cloned()
+    changes_setting(document, REFUTATION).find(|change| change.dot.writer.node == *node).cloned()
 }
 
 impl Member {
     /// Returns who requested a removal that the node has refuted and that awaits a second vote.
-    pub fn asked_out(&self) -> Option<&Ending> {
+    pub fn pending_removal(&self) -> Option<&MembershipStamp> {
         self.removals.first().filter(|_| self.is_current()).map(|removal| &removal.asked)
     }
 
     /// Whether the node is removed but could still refute that.
-    pub fn may_object(&self) -> bool {
-        matches!(self.standing, Standing::Removed(_)) && !self.is_final
+    pub fn can_refute(&self) -> bool {
+        matches!(self.standing, MembershipState::Removed(_)) && !self.is_final
     }
 
     /// Returns the sole voter, unless that is the node itself. Other nodes may know of more
@@ -117,7 +122,7 @@ impl Member {
     }
 
     /// Whether `node` has voted to remove this member.
-    pub fn was_asked_out_by(&self, node: &NodeId) -> bool {
+    pub fn has_removal_vote_from(&self, node: &NodeId) -> bool {
         self.removals.iter().any(|removal| removal.asked.by == *node)
     }
 }
@@ -126,44 +131,48 @@ impl Roster {
     /// Returns the edit by which the member `by` votes to remove a node, for that node's
     /// [`member_path`]. Also seconds a pending removal.
     pub fn removal(&self, by: NodeId, at_ms: u64) -> Edit {
-        let earlier = self.all().filter(|member| member.was_asked_out_by(&by)).count();
+        let earlier = self.all().filter(|member| member.has_removal_vote_from(&by)).count();
         // The time makes two members' votes differ, so that both are written.
         edit([(REMOVED, json!({"number": earlier + 1, "at_ms": at_ms}))])
     }
 
     /// Returns the edit by which a node refutes its removal, for [`member_path`].
-    pub fn objecting(at_ms: u64) -> Edit {
-        edit([(OBJECTS, json!(at_ms))])
+    pub fn refute_edit(at_ms: u64) -> Edit {
+        edit([(REFUTATION, json!(at_ms))])
     }
 
     /// Evaluates the removal votes and updates each node's status.
-    pub(super) fn settle_removals(&mut self) {
+    pub(super) fn update_removals(&mut self) {
         let mut given: BTreeMap<(NodeId, u64), usize> = BTreeMap::new();
-        for number in self.all().flat_map(|member| &member.removals).flat_map(Removal::given) {
+        for number in self.all().flat_map(|member| &member.removals).flat_map(Removal::solo_numbers)
+        {
             *given.entry(number).or_default() += 1;
         }
         let settled = |member: &Member| {
             let removals = &member.removals;
-            let has_word = |removal: &&Removal| {
+            let can_vote = |removal: &&Removal| {
                 self.member(&removal.asked.by).is_some_and(|by| by.admission.is_some())
             };
-            let words = || removals.iter().filter(has_word);
+            let votes = || removals.iter().filter(can_vote);
             let is_enough = |removal: &Removal| {
-                removal.asked.by == member.id || removal.given().any(|number| given[&number] == 1)
+                removal.asked.by == member.id
+                    || removal.solo_numbers().any(|number| given[&number] == 1)
             };
-            let is_final = words().count() >= WORDS || words().any(is_enough);
+            let is_final = votes().count() >= VOTES_REQUIRED || votes().any(is_enough);
             let removed = removals.first().filter(|_| is_final || !member.objects);
             let standing = match (removed, &member.left) {
-                (Some(removal), _) => Standing::Removed(removal.asked.clone()),
-                (None, Some(ending)) => Standing::Left(ending.clone()),
-                (None, None) => Standing::Member,
+                (Some(removal), _) => MembershipState::Removed(removal.asked.clone()),
+                (None, Some(ending)) => MembershipState::Left(ending.clone()),
+                (None, None) => MembershipState::Member,
             };
-            let is_news = (&standing, is_final) != (&member.standing, member.is_final);
-            is_news.then_some((member.id, standing, is_final))
+            let has_changed = (&standing, is_final) != (&member.standing, member.is_final);
+            has_changed.then_some((member.id, standing, is_final))
         };
         let settled: Vec<_> = self.all().filter_map(settled).collect();
         for (id, standing, is_final) in settled {
-            self.alter(&id, |member| (member.standing, member.is_final) = (standing, is_final));
+            self.update_member(&id, |member| {
+                (member.standing, member.is_final) = (standing, is_final)
+            });
         }
     }
 }
@@ -171,29 +180,33 @@ impl Roster {
 /// Returns the changes that prove a node's removal: as many votes as are needed, each preceded by
 /// the voter's admission. If a vote is insufficient because its number was reused, the other
 /// removal with that number comes first.
-pub(super) fn evidence(replica: &Replica, roster: &Roster, member: &Member) -> Vec<SignedChange> {
+pub(super) fn removal_proof(
+    replica: &Replica,
+    roster: &Roster,
+    member: &Member,
+) -> Vec<SignedChange> {
     let mut others = roster.all().filter(|other| other.id != member.id && !member.is_final);
     let record = |node: &NodeId| replica.document(&member_path(node));
     // Of several votes by one member, use the one with the lowest number.
     let change_of = |node: &NodeId, removal: &Removal| {
-        let said = setting(record(node)?, REMOVED)
+        let written = changes_setting(record(node)?, REMOVED)
             .filter(|change| change.dot.writer.node == removal.asked.by);
-        said.min_by_key(|change| number(change).filter(|number| *number > 0).unwrap_or(u64::MAX))
+        written.min_by_key(|change| number(change).filter(|number| *number > 0).unwrap_or(u64::MAX))
     };
-    let given: BTreeSet<_> = member.removals.iter().flat_map(Removal::given).collect();
+    let given: BTreeSet<_> = member.removals.iter().flat_map(Removal::solo_numbers).collect();
     let twice = others.find_map(|other| {
         let same = other
             .removals
             .iter()
-            .find(|removal| removal.given().any(|one| given.contains(&one)))?;
+            .find(|removal| removal.solo_numbers().any(|one| given.contains(&one)))?;
         change_of(&other.id, same)
     });
     let admission = |removal: &Removal| admission_of(removal.asked.by, record(&removal.asked.by)?);
     let (known, unknown): (Vec<_>, Vec<_>) =
         member.removals.iter().partition(|removal| admission(removal).is_some());
-    let words = known.into_iter().chain(unknown).take(WORDS);
-    let words = words.flat_map(|removal| [admission(removal), change_of(&member.id, removal)]);
-    twice.into_iter().chain(words.flatten()).cloned().collect()
+    let votes = known.into_iter().chain(unknown).take(VOTES_REQUIRED);
+    let votes = votes.flat_map(|removal| [admission(removal), change_of(&member.id, removal)]);
+    twice.into_iter().chain(votes.flatten()).cloned().collect()
 }
 
 #[cfg(test)]
@@ -206,15 +219,15 @@ mod tests {
 
     use super::*;
     use crate::roster::tests::{fleet, id, merge, write, write_as};
-    use crate::roster::{RosterEvent, ending_of};
+    use crate::roster::{RosterEvent, departure_proof};
 
     fn remove(replica: &mut Replica, n: u8, by: u8, wall_ms: u64) -> SignedChange {
         let edit = Roster::of(replica).removal(id(by), wall_ms);
         write_as(replica, by, &member_path(&id(n)), edit, wall_ms)
     }
 
-    fn object(replica: &mut Replica, n: u8, wall_ms: u64) -> SignedChange {
-        write_as(replica, n, &member_path(&id(n)), Roster::objecting(wall_ms), wall_ms)
+    fn refute(replica: &mut Replica, n: u8, wall_ms: u64) -> SignedChange {
+        write_as(replica, n, &member_path(&id(n)), Roster::refute_edit(wall_ms), wall_ms)
     }
 
     fn current(replica: &Replica) -> Vec<u8> {
@@ -223,19 +236,19 @@ mod tests {
     }
 
     #[test]
-    fn one_member_puts_out_three_alone_and_a_fourth_that_objects_once_another_says_so_too() {
+    fn fourth_removal_needs_second_vote_if_refuted() {
         let mut a = fleet(8);
         for n in 3..=7 {
             remove(&mut a, n, 2, 100 + u64::from(n));
-            object(&mut a, n, 200 + u64::from(n));
+            refute(&mut a, n, 200 + u64::from(n));
         }
         assert_eq!(current(&a), [1, 2, 6, 7, 8]);
         let before = Roster::of(&a);
-        let asked = before.member(&id(6)).unwrap().asked_out().unwrap();
+        let asked = before.member(&id(6)).unwrap().pending_removal().unwrap();
         assert_eq!((asked.by, &*asked.who), (id(2), "root"));
 
         remove(&mut a, 6, 8, 300);
-        object(&mut a, 6, 400);
+        refute(&mut a, 6, 400);
 
         assert_eq!(current(&a), [1, 2, 7, 8]);
         let removed = |e: &RosterEvent| matches!(e, RosterEvent::Removed(m, _) if m.id == id(6));
@@ -245,19 +258,19 @@ mod tests {
     /// A compromised member gives every removal number 1, and backdates each to before the previous
     /// one.
     #[test]
-    fn a_member_that_counts_wrong_puts_out_nobody_that_objects() {
+    fn reused_removal_numbers_can_be_refuted() {
         let mut a = fleet(6);
         for n in 3..=6 {
             let edit = Roster::default().removal(id(2), 1000);
             let wall_ms = 1000 - u64::from(n);
             write_as(&mut a, 2, &member_path(&id(n)), edit, wall_ms);
-            object(&mut a, n, 2000);
+            refute(&mut a, n, 2000);
         }
         assert_eq!(current(&a), [1, 2, 3, 4, 5, 6]);
     }
 
     #[test]
-    fn the_last_member_alone_clears_out_all_that_are_gone() {
+    fn last_member_can_remove_all_absent_nodes() {
         let mut a = fleet(9);
         (2..=8).for_each(|n| drop(remove(&mut a, n, 1, 100)));
         assert_eq!(current(&a), [1, 9]);
@@ -267,39 +280,39 @@ mod tests {
 
     /// A compromised member must not be able to erase other nodes' refutations.
     #[test]
-    fn nobody_takes_away_what_a_node_says_against_its_removal() {
+    fn refutation_cannot_be_erased() {
         let mut a = fleet(6);
         for n in 2..=6 {
             remove(&mut a, n, 1, 100 + u64::from(n));
-            object(&mut a, n, 200 + u64::from(n));
+            refute(&mut a, n, 200 + u64::from(n));
         }
         assert_eq!(current(&a), [1, 5, 6]);
         let path = member_path(&id(6));
-        let unset = [OBJECTS.parse().unwrap()].into();
+        let unset = [REFUTATION.parse().unwrap()].into();
         let actor = Actor { who: "root".into(), via: "test".into() };
         let now = Now { mono: Duration::ZERO, wall_ms: 300 };
         let _ = a.write(&path, Edit { unset, ..Edit::default() }, actor, 1, now);
         assert_eq!(current(&a), [1, 5, 6]);
         // Nor can it be overwritten.
-        write(&mut a, &path, Roster::objecting(400), 400);
+        write(&mut a, &path, Roster::refute_edit(400), 400);
         remove(&mut a, 5, 1, 500);
         assert_eq!(current(&a), [1, 5, 6]);
     }
 
     /// A compromised member votes with invented keys.
     #[test]
-    fn who_was_never_admitted_has_no_word() {
+    fn unadmitted_keys_cannot_vote() {
         let mut a = fleet(4);
         for by in [20, 21, 22] {
             remove(&mut a, 4, by, u64::from(by) * 100);
         }
-        object(&mut a, 4, 9000);
+        refute(&mut a, 4, 9000);
         assert_eq!(current(&a), [1, 2, 3, 4]);
     }
 
     /// A returning node receives the proof of its removal before the same member's other removals.
     #[test]
-    fn who_is_shown_its_removal_finds_the_same_as_who_shows_it() {
+    fn removal_proof_reproduces_the_status() {
         let mut a = fleet(8);
         (3..=7).for_each(|n| drop(remove(&mut a, n, 2, 100)));
         let twice = Roster::default().removal(id(2), 200);
@@ -308,11 +321,13 @@ mod tests {
         let roster = Roster::of(&a);
         for n in 3..=8 {
             let mut own = fleet(8);
-            ending_of(&a, &roster, &id(n)).into_iter().for_each(|change| merge(&mut own, change));
+            departure_proof(&a, &roster, &id(n))
+                .into_iter()
+                .for_each(|change| merge(&mut own, change));
             let seen = Roster::of(&own);
             let [here, there] = [&roster, &seen].map(|r| r.member(&id(n)).unwrap());
             assert_eq!(here.standing, there.standing, "{n}");
-            assert_eq!(here.may_object(), there.may_object(), "{n}");
+            assert_eq!(here.can_refute(), there.can_refute(), "{n}");
         }
     }
 
@@ -321,16 +336,16 @@ mod tests {
         /// delivery orders converge. A removal under an honest member's first numbers, or by both
         /// members, holds in every view that contains it.
         #[test]
-        fn all_find_the_same_nodes_out_and_what_is_final_stays_so(
-            deeds in prop::collection::vec((0..3u8, 3..11u8, any::<bool>()), 1..30),
+        fn removals_converge_and_final_ones_persist(
+            steps in prop::collection::vec((0..3u8, 3..11u8, any::<bool>()), 1..30),
             order in prop::collection::vec(any::<u32>(), 30),
         ) {
             let mut a = fleet(10);
             let mut changes = Vec::new();
-            for (at, (what, n, wrong)) in deeds.into_iter().enumerate() {
+            for (at, (what, n, wrong)) in steps.into_iter().enumerate() {
                 let wall_ms = 100 + at as u64;
                 let roster = Roster::of(&a);
-                let was_asked = roster.member(&id(n)).unwrap().was_asked_out_by(&id(1 + what));
+                let was_asked = roster.member(&id(n)).unwrap().has_removal_vote_from(&id(1 + what));
                 changes.push(match what {
                     0 if !was_asked => remove(&mut a, n, 1, wall_ms),
                     1 if !was_asked => {
@@ -338,7 +353,7 @@ mod tests {
                         let edit = counted.removal(id(2), wall_ms);
                         write_as(&mut a, 2, &member_path(&id(n)), edit, wall_ms)
                     }
-                    _ => object(&mut a, n, wall_ms),
+                    _ => refute(&mut a, n, wall_ms),
                 });
             }
             let mut turned: Vec<_> = changes.iter().zip(order).collect();
@@ -350,9 +365,9 @@ mod tests {
                 let roster = Roster::of(&hearer);
                 for n in 3..=10 {
                     let member = roster.member(&id(n)).unwrap();
-                    let is_final = matches!(member.standing, Standing::Removed(_))
-                        && member.removals.iter().any(|r| r.asked.by == id(1) && r.given().count() > 0);
-                    if is_final || member.removals.len() >= WORDS {
+                    let is_final = matches!(member.standing, MembershipState::Removed(_))
+                        && member.removals.iter().any(|r| r.asked.by == id(1) && r.solo_numbers().count() > 0);
+                    if is_final || member.removals.len() >= VOTES_REQUIRED {
                         out.insert(n);
                     }
                 }

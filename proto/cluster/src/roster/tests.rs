@@ -104,7 +104,7 @@ pub(super) fn merge(replica: &mut Replica, change: SignedChange) {
 }
 
 #[test]
-fn of_two_admitted_under_one_name_the_earlier_keeps_it_everywhere() {
+fn earlier_admission_wins_a_name_conflict() {
     let (mut a, mut b) = (replica(1), replica(2));
     let later = admit(&mut a, 3, "pve-3", 2000);
     let earlier = admit(&mut b, 4, "pve-3", 1000);
@@ -122,7 +122,7 @@ fn of_two_admitted_under_one_name_the_earlier_keeps_it_everywhere() {
 
 /// A node's advertised addresses must not erase its observed ones.
 #[test]
-fn where_a_member_was_seen_stays_until_it_is_admitted_again() {
+fn observed_addresses_persist_until_readmission() {
     let mut a = replica(1);
     let id = Keypair::from_seed([3; 32]).node_id();
     let path = member_path(&id);
@@ -130,19 +130,19 @@ fn where_a_member_was_seen_stays_until_it_is_admitted_again() {
     let admitted = |a: &Replica, seen: &[SocketAddr], at_ms| {
         let roster = Roster::of(a);
         let name = "pve-3".parse().unwrap();
-        let told = ["pve-3.lan:4747".parse().unwrap()];
-        let edit = roster.admission(&id, &name, &told, None, at_ms);
-        roster.seen_at(&id, seen, edit)
+        let advertised = ["pve-3.lan:4747".parse().unwrap()];
+        let edit = roster.admission(&id, &name, &advertised, None, at_ms);
+        roster.with_observed_addresses(&id, seen, edit)
     };
     let edit = admitted(&a, &seen, 1000);
     write(&mut a, &path, edit, 1000);
-    let told = ["pve-3.lan:4748".parse().unwrap(), Address::Ip(seen[1])];
-    write(&mut a, &path, Roster::addressing(&told), 2000);
+    let advertised = ["pve-3.lan:4748".parse().unwrap(), Address::Ip(seen[1])];
+    write(&mut a, &path, Roster::addresses_edit(&advertised), 2000);
 
     let member = Roster::of(&a).member(&id).unwrap().clone();
 
     assert_eq!(member.seen, seen[..SEEN_MAX]);
-    let places: Vec<String> = member.places().iter().map(Address::to_string).collect();
+    let places: Vec<String> = member.all_addresses().iter().map(Address::to_string).collect();
     assert_eq!(places, ["pve-3.lan:4748", "198.51.100.2:4747", "198.51.100.1:4747"]);
     let edit = admitted(&a, &[], 3000);
     write(&mut a, &path, edit, 3000);
@@ -150,7 +150,7 @@ fn where_a_member_was_seen_stays_until_it_is_admitted_again() {
 }
 
 #[test]
-fn names_that_differ_in_case_only_are_one_name() {
+fn names_are_case_insensitive() {
     let (mut a, mut b) = (replica(1), replica(2));
     let later = admit(&mut a, 3, "Web1", 2000);
     let earlier = admit(&mut b, 4, "web1", 1000);
@@ -167,7 +167,7 @@ fn names_that_differ_in_case_only_are_one_name() {
             assert_eq!(roster.resolve(text).map(|m| m.id), Ok(earlier), "{text}");
         }
         assert_eq!(roster.resolve(&shown.to_lowercase()).map(|m| m.id), Ok(later));
-        let above = roster.holder_above(roster.member(&later).unwrap());
+        let above = roster.name_conflict_winner(roster.member(&later).unwrap());
         assert_eq!(above.map(|m| m.id), Some(earlier));
     }
 }
@@ -176,7 +176,7 @@ proptest! {
     /// Each step affects one of five nodes and one of two names, so that name conflicts arise and
     /// clear.
     #[test]
-    fn a_roster_that_follows_each_change_is_the_one_that_reads_all(
+    fn incremental_roster_equals_full_rebuild(
         steps in prop::collection::vec((0..8u8, 3..8u8, 0..3usize), 1..30),
     ) {
         let mut a = replica(1);
@@ -187,28 +187,28 @@ proptest! {
             let (name, member) = (["pve-3", "pve-4", "PVE-3"][name], member_path(&id));
             let known = roster.member(&id).is_some();
             let (path, edit) = match what {
-                0 => (datacenter_path(), Roster::founding(name, wall_ms)),
+                0 => (datacenter_path(), Roster::create_cluster_edit(name, wall_ms)),
                 1 if known => {
-                    write_as(&mut a, n, &member, Roster::leaving(wall_ms), wall_ms);
-                    roster = roster.after(&a, [&member]);
+                    write_as(&mut a, n, &member, Roster::leave_edit(wall_ms), wall_ms);
+                    roster = roster.with_changes(&a, [&member]);
                     prop_assert_eq!(&roster, &Roster::of(&a));
                     continue;
                 }
                 2 if known => (member, roster.removal(a.node_id(), wall_ms)),
                 7 if known => {
-                    write_as(&mut a, n, &member, Roster::objecting(wall_ms), wall_ms);
-                    roster = roster.after(&a, [&member]);
+                    write_as(&mut a, n, &member, Roster::refute_edit(wall_ms), wall_ms);
+                    roster = roster.with_changes(&a, [&member]);
                     prop_assert_eq!(&roster, &Roster::of(&a));
                     continue;
                 }
-                3 if known => (member, Roster::renaming(&name.parse().unwrap())),
+                3 if known => (member, Roster::rename_edit(&name.parse().unwrap())),
                 6 if known => {
                     let accepted = roster.member(&id).unwrap();
-                    (member, Roster::accepting(accepted))
+                    (member, Roster::accept_edit(accepted))
                 }
                 4 => {
                     let issuer = Keypair::from_seed([n; 32]);
-                    (invite_path(&INVITE), Roster::inviting(&invitation(&issuer, INVITE, 1)))
+                    (invite_path(&INVITE), Roster::invite_edit(&invitation(&issuer, INVITE, 1)))
                 }
                 _ => {
                     let name = name.parse().unwrap();
@@ -219,7 +219,7 @@ proptest! {
             let now = Now { mono: Duration::ZERO, wall_ms };
             // A removed node stays removed, whatever is written to its record.
             if a.write(&path, edit, actor, 1, now).is_ok() {
-                roster = roster.after(&a, [&path]);
+                roster = roster.with_changes(&a, [&path]);
             }
             prop_assert_eq!(&roster, &Roster::of(&a));
         }
@@ -228,7 +228,7 @@ proptest! {
 
 /// A joiner that retries after a lost response must not lose its name.
 #[test]
-fn a_member_that_is_admitted_again_keeps_its_place_among_those_of_its_name() {
+fn readmission_keeps_name_precedence() {
     let mut a = replica(1);
     admit(&mut a, 3, "pve-3", 1000);
     let mut b = replica(2);
@@ -239,17 +239,17 @@ fn a_member_that_is_admitted_again_keeps_its_place_among_those_of_its_name() {
     let roster = Roster::of(&a);
     assert_eq!(roster.holder_of("pve-3").map(|m| m.id), Some(first));
     let later = roster.current().find(|m| m.id != first).unwrap();
-    assert_eq!(roster.holder_above(later).map(|m| m.id), Some(first));
-    assert_eq!(roster.holder_above(roster.member(&first).unwrap()), None);
+    assert_eq!(roster.name_conflict_winner(later).map(|m| m.id), Some(first));
+    assert_eq!(roster.name_conflict_winner(roster.member(&first).unwrap()), None);
 }
 
 /// A member that took a node's name after it left keeps that name.
 #[test]
-fn a_node_that_left_and_came_back_takes_its_place_behind_those_who_stayed() {
+fn rejoined_node_loses_name_precedence() {
     let mut a = replica(1);
     admit(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
-    write_as(&mut a, 3, &member_path(&id), Roster::leaving(2000), 2000);
+    write_as(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
     admit(&mut a, 4, "pve-3", 3000);
     admit(&mut a, 3, "pve-3", 4000);
     let roster = Roster::of(&a);
@@ -260,7 +260,7 @@ fn a_node_that_left_and_came_back_takes_its_place_behind_those_who_stayed() {
 }
 
 #[test]
-fn a_removed_node_is_not_brought_back_by_a_later_admission_or_leaving() {
+fn removed_node_cannot_be_readmitted() {
     let mut a = replica(1);
     admit(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
@@ -269,28 +269,28 @@ fn a_removed_node_is_not_brought_back_by_a_later_admission_or_leaving() {
     write(&mut a, &member_path(&id), removal, 2000);
     admit(&mut a, 3, "pve-9", 3000);
     let roster = Roster::of(&a);
-    let ending = Ending { by, who: "root".into(), at_ms: 2000 };
-    assert_eq!(roster.member(&id).unwrap().standing, Standing::Removed(ending));
+    let ending = MembershipStamp { by, who: "root".into(), at_ms: 2000 };
+    assert_eq!(roster.member(&id).unwrap().standing, MembershipState::Removed(ending));
 }
 
 #[test]
-fn a_node_that_left_comes_back_by_a_new_admission() {
+fn departed_node_rejoins_by_new_admission() {
     let mut a = replica(1);
     admit(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
-    write_as(&mut a, 3, &member_path(&id), Roster::leaving(2000), 2000);
+    write_as(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
     assert!(!Roster::of(&a).is_current(&id));
     admit(&mut a, 3, "pve-3", 3000);
     assert!(Roster::of(&a).is_current(&id));
 }
 
 #[test]
-fn a_node_admitted_again_by_one_who_had_not_heard_that_it_left_is_back() {
+fn readmission_concurrent_with_leave_wins() {
     let (mut a, mut b) = (replica(1), replica(2));
     let first = admit(&mut a, 3, "pve-3", 1000);
     merge(&mut b, first);
     let id = Keypair::from_seed([3; 32]).node_id();
-    let left = write_as(&mut a, 3, &member_path(&id), Roster::leaving(2000), 2000);
+    let left = write_as(&mut a, 3, &member_path(&id), Roster::leave_edit(2000), 2000);
     let again = admit(&mut b, 3, "pve-3", 3000);
     merge(&mut a, again);
     merge(&mut b, left);
@@ -299,7 +299,7 @@ fn a_node_admitted_again_by_one_who_had_not_heard_that_it_left_is_back() {
 
 /// A newer version may store member fields that this one does not know.
 #[test]
-fn a_field_of_a_newer_version_in_a_members_record_outlives_every_edit() {
+fn unknown_member_fields_survive_every_edit() {
     let mut a = replica(1);
     admit(&mut a, 3, "pve-3", 1000);
     let id = Keypair::from_seed([3; 32]).node_id();
@@ -308,9 +308,9 @@ fn a_field_of_a_newer_version_in_a_members_record_outlives_every_edit() {
         Edit { set: [("colour".parse().unwrap(), "blue".into())].into(), ..Edit::default() };
     write(&mut a, &path, colour, 1001);
     let edits: [fn(&Roster, NodeId) -> Edit; 5] = [
-        |_, _| Roster::renaming(&"db-3".parse().unwrap()),
-        |_, _| Roster::addressing(&["127.0.0.1:4748".parse().unwrap()]),
-        |_, _| Roster::leaving(1004),
+        |_, _| Roster::rename_edit(&"db-3".parse().unwrap()),
+        |_, _| Roster::addresses_edit(&["127.0.0.1:4748".parse().unwrap()]),
+        |_, _| Roster::leave_edit(1004),
         |roster, id| roster.admission(&id, &"db-4".parse().unwrap(), &[], None, 1005),
         |roster, _| roster.removal(Keypair::from_seed([1; 32]).node_id(), 1006),
     ];
@@ -323,7 +323,7 @@ fn a_field_of_a_newer_version_in_a_members_record_outlives_every_edit() {
 }
 
 #[test]
-fn a_member_is_meant_by_its_name_its_id_or_the_beginning_of_it() {
+fn member_resolves_by_name_id_or_id_prefix() {
     let mut a = replica(1);
     admit(&mut a, 3, "pve-3", 1000);
     admit(&mut a, 4, "pve-4", 1000);
@@ -336,7 +336,7 @@ fn a_member_is_meant_by_its_name_its_id_or_the_beginning_of_it() {
 }
 
 #[test]
-fn names_are_checked() {
+fn names_are_validated() {
     for good in
         ["pve-1", "a", "Web1", "node_1.example.org", "0x", "1a", "10.0.0.1.example.org", "local"]
     {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_crdt::epoch::{KEY, ROOT, epoch_key, epoch_path, key_field};
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
 use peerage_types::id::{DataCenterId, NodeId};
-use peerage_types::sealing::{EpochId, EpochKey, Place, SealingId, epoch_of};
+use peerage_types::sealing::{EpochId, EpochKey, SealingId, SecretLocation, epoch_of};
 use rand::CryptoRng;
 use serde_json::Value;
 
@@ -17,10 +17,10 @@ const ENDED: &str = "ended";
 
 /// Number of epochs above which only those in use by a value are considered, because a member can
 /// create any number.
-const EPOCHS_PLAIN: usize = 16;
+const EPOCH_FILTER_THRESHOLD: usize = 16;
 
 /// Counts ended memberships, including those of nodes that rejoined. The count never decreases.
-fn ended(roster: &Roster) -> u64 {
+fn ended_memberships(roster: &Roster) -> u64 {
     let ended = |member: &Member| member.memberships_before() + usize::from(!member.is_current());
     roster.all().map(ended).sum::<usize>() as u64
 }
@@ -54,10 +54,11 @@ impl Epoch<'_> {
         let may = |node: &NodeId| *node == me || is_trusted(roster, node);
         let made = self.document.siblings(ENDED).last().filter(|made| may(&made.dot.writer.node));
         let knew = made.and_then(|made| made.set.get(ENDED)?.as_u64());
-        knew.is_some_and(|knew| knew >= ended(roster)) && self.holders(roster).iter().all(may)
+        knew.is_some_and(|knew| knew >= ended_memberships(roster))
+            && self.holders(roster).iter().all(may)
     }
 
-    fn has(&self, node: &NodeId) -> bool {
+    fn has_key_for(&self, node: &NodeId) -> bool {
         self.document.value(key_field(node).as_str()).is_some()
     }
 
@@ -68,7 +69,7 @@ impl Epoch<'_> {
 }
 
 fn epochs(replica: &Replica) -> impl Iterator<Item = Epoch<'_>> {
-    replica.kept_documents(ROOT).filter_map(|(path, document)| {
+    replica.stored_documents(ROOT).filter_map(|(path, document)| {
         Some(Epoch { id: path.as_str().strip_prefix(ROOT)?.parse().ok()?, document })
     })
 }
@@ -101,8 +102,12 @@ impl<'r> Sealer<'r> {
         value: &Value,
         rng: &mut impl CryptoRng,
     ) -> Value {
-        let key = self.key.take().or_else(|| self.current()).unwrap_or_else(|| self.make(rng));
-        let place = Place {
+        let key = self
+            .key
+            .take()
+            .or_else(|| self.current_key())
+            .unwrap_or_else(|| self.create_epoch(rng));
+        let place = SecretLocation {
             datacenter: self.replica.datacenter(),
             path: path.as_str(),
             field: field.as_str(),
@@ -113,24 +118,24 @@ impl<'r> Sealer<'r> {
     }
 
     /// Returns the newly created epoch, if any. It must be written in the same commit.
-    pub fn made(self) -> Option<(Path, Edit)> {
+    pub fn into_new_epoch(self) -> Option<(Path, Edit)> {
         self.made
     }
 
-    fn current(&self) -> Option<EpochKey> {
+    fn current_key(&self) -> Option<EpochKey> {
         let current = epochs(self.replica).filter(|it| it.is_current(self.replica, self.roster));
         let mut keys = current.filter_map(|epoch| epoch.key(self.replica));
         keys.next()
     }
 
-    fn make(&mut self, rng: &mut impl CryptoRng) -> EpochKey {
+    fn create_epoch(&mut self, rng: &mut impl CryptoRng) -> EpochKey {
         let key = EpochKey::random(rng);
         let me = (self.replica.node_id(), self.replica.keyring().own().public());
         let others = self.roster.others(me.0).filter(|node| is_trusted(self.roster, node));
         let others = others.filter_map(|node| Some((node, self.roster.member(&node)?.sealing?)));
         let mut edit = Edit::default();
         let ended_field = ENDED.parse().expect("a word is the name of a field");
-        edit.set.insert(ended_field, ended(self.roster).into());
+        edit.set.insert(ended_field, ended_memberships(self.roster).into());
         for (node, to) in [me].into_iter().chain(others) {
             let wrap = key.wrap(self.replica.datacenter(), &node, &to, rng);
             edit.set.extend(wrap.map(|wrap| (key_field(&node), wrap.into())));
@@ -157,12 +162,16 @@ impl Epochs {
     /// Builds the fingerprint from a replica.
     pub fn of(replica: &Replica) -> Self {
         let tag = |(path, document): (&Path, &Document)| (path.clone(), document.tag());
-        Self(replica.kept_documents(ROOT).map(tag).collect())
+        Self(replica.stored_documents(ROOT).map(tag).collect())
     }
 
     /// Returns the fingerprint updated for changes at these paths.
     #[must_use]
-    pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
+    pub fn with_changes<'p>(
+        &self,
+        replica: &Replica,
+        changed: impl Iterator<Item = &'p Path>,
+    ) -> Self {
         let mut epochs = self.clone();
         for path in changed {
             match replica.document(path) {
@@ -175,14 +184,14 @@ impl Epochs {
 }
 
 /// Whether there are secrets, so that members need keys.
-pub fn are_used(replica: &Replica) -> bool {
+pub fn has_secrets(replica: &Replica) -> bool {
     epochs(replica).next().is_some() || replica.documents(Path::CERT_RECORDS).next().is_some()
 }
 
 /// Returns the epochs whose keys members need.
-fn needed(replica: &Replica) -> Vec<Epoch<'_>> {
+fn needed_epochs(replica: &Replica) -> Vec<Epoch<'_>> {
     let mut all: Vec<Epoch<'_>> = epochs(replica).collect();
-    if all.len() > EPOCHS_PLAIN {
+    if all.len() > EPOCH_FILTER_THRESHOLD {
         let documents = replica.documents("").chain(replica.documents("@"));
         let values = documents.flat_map(|(_, document)| document.fields());
         let used: BTreeSet<EpochId> = values.filter_map(|(_, value, _)| epoch_of(value)).collect();
@@ -192,11 +201,13 @@ fn needed(replica: &Replica) -> Vec<Epoch<'_>> {
 }
 
 /// Returns the keys that this node has and other members lack, each with its current holders.
-pub fn missing(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<NodeId>)> {
+pub fn missing_keys(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<NodeId>)> {
     let mut missing = Vec::new();
-    for epoch in needed(replica) {
+    for epoch in needed_epochs(replica) {
         let lacks = |member: &&Member| {
-            member.sealing.is_some() && !epoch.has(&member.id) && is_trusted(roster, &member.id)
+            member.sealing.is_some()
+                && !epoch.has_key_for(&member.id)
+                && is_trusted(roster, &member.id)
         };
         let lacking: Vec<NodeId> = roster.current().filter(lacks).map(|member| member.id).collect();
         if lacking.is_empty() || epoch.key(replica).is_none() {
@@ -211,29 +222,33 @@ pub fn missing(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<NodeId
 
 /// A pending key wrap. Wrapping is slow, so it runs without access to the replica.
 #[derive(Debug)]
-pub struct Wrapping {
+pub struct KeyWrapJob {
     datacenter: DataCenterId,
     key: EpochKey,
     node: NodeId,
     to: SealingId,
 }
 
-impl Wrapping {
+impl KeyWrapJob {
     /// Wraps the key and returns the path, field and value to write. `None` if the member's
     /// published key is invalid.
-    pub fn wrapped(&self, rng: &mut impl CryptoRng) -> Option<(Path, Field, Value)> {
+    pub fn wrap(&self, rng: &mut impl CryptoRng) -> Option<(Path, Field, Value)> {
         let wrap = self.key.wrap(self.datacenter, &self.node, &self.to, rng)?;
         Some((epoch_path(&self.key.id()), key_field(&self.node), wrap.into()))
     }
 }
 
 /// Prepares the jobs that wrap the given missing keys.
-pub fn wrapping(replica: &Replica, roster: &Roster, wraps: &BTreeSet<Wrap>) -> Vec<Wrapping> {
+pub fn prepare_wrap_jobs(
+    replica: &Replica,
+    roster: &Roster,
+    wraps: &BTreeSet<Wrap>,
+) -> Vec<KeyWrapJob> {
     let datacenter = replica.datacenter();
     let wrapping = |Wrap { epoch: id, node }: &Wrap| {
         let epoch = Epoch { id: *id, document: replica.document(&epoch_path(id))? };
         let to = roster.member(node).filter(|_| is_trusted(roster, node))?.sealing?;
-        Some(Wrapping { datacenter, key: epoch.key(replica)?, node: *node, to })
+        Some(KeyWrapJob { datacenter, key: epoch.key(replica)?, node: *node, to })
     };
     wraps.iter().filter_map(wrapping).collect()
 }
@@ -241,14 +256,14 @@ pub fn wrapping(replica: &Replica, roster: &Roster, wraps: &BTreeSet<Wrap>) -> V
 /// Returns edits that repair this node's wrapped keys after another member overwrote them. A key is
 /// rewritten if it is still known; otherwise the bad value is removed so that other members wrap it
 /// again.
-pub fn mending(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path, Edit)> {
+pub fn repair_own_keys(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path, Edit)> {
     let (me, ring, datacenter) = (replica.node_id(), replica.keyring(), replica.datacenter());
     let field = key_field(&me);
     let mut edits = Vec::new();
-    for epoch in needed(replica) {
+    for epoch in needed_epochs(replica) {
         let Some(shown) = epoch.document.value(field.as_str()) else { continue };
         let opens = |wrap| ring.own().unwrap(datacenter, &me, &epoch.id, wrap).is_some();
-        if shown.as_str().is_some_and(|wrap| ring.is_sound(&epoch.id, wrap, || opens(wrap))) {
+        if shown.as_str().is_some_and(|wrap| ring.is_valid_wrap(&epoch.id, wrap, || opens(wrap))) {
             continue;
         }
         let mut edit = Edit::default();
@@ -264,7 +279,7 @@ pub fn mending(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path, Edit)>
 
 /// A secret that must be replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exposed {
+pub struct SecretExposure {
     /// The document.
     pub path: Path,
     /// The field.
@@ -275,7 +290,7 @@ pub struct Exposed {
 }
 
 /// Returns the secrets that former members know, and those that no member can decrypt.
-pub fn exposed(replica: &Replica, roster: &Roster) -> Vec<Exposed> {
+pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure> {
     let gone = |epoch: Epoch| {
         let holders = epoch.holders(roster);
         let is_held = holders.iter().any(|node| roster.is_current(node));
@@ -293,7 +308,7 @@ pub fn exposed(replica: &Replica, roster: &Roster) -> Vec<Exposed> {
                 Some((gone, true)) => gone.clone(),
                 _ => Vec::new(),
             };
-            exposed.push(Exposed { path: path.clone(), field: field.clone(), to });
+            exposed.push(SecretExposure { path: path.clone(), field: field.clone(), to });
         }
     }
     exposed

@@ -1,6 +1,6 @@
 //! Secrets: values that are always stored encrypted ("sealed") and that only members can decrypt.
 //!
-//! A sealed value is a JSON object with the single key [`MARK`](peerage_types::sealing::MARK). It
+//! A sealed value is a JSON object with the single key [`MARK`](peerage_types::key_distribution::MARK). It
 //! keeps this form in the settings, their history, on the wire, in exports and in backups. It is
 //! encrypted with the key of an *epoch*, whose record holds that key wrapped separately for each
 //! member. A member rotates to a new epoch if every epoch that it knows was readable by a former or
@@ -8,7 +8,7 @@
 //! write, even during a partition.
 //!
 //! A former member still knows the secrets that it could read. Those are listed until they are
-//! replaced ([`exposed`]).
+//! replaced ([`exposed_secrets`]).
 
 mod epoch;
 
@@ -16,7 +16,7 @@ mod epoch;
 mod tests;
 
 pub use epoch::{
-    Epochs, Exposed, Sealer, Wrap, Wrapping, are_used, exposed, is_epoch, mending, missing,
-    wrapping,
+    Epochs, KeyWrapJob, Sealer, SecretExposure, Wrap, exposed_secrets, has_secrets, is_epoch,
+    missing_keys, prepare_wrap_jobs, repair_own_keys,
 };
-pub use peerage_crdt::epoch::Unopened;
+pub use peerage_crdt::epoch::DecryptError;

@@ -1,19 +1,19 @@
 //! Golden tests for the handshake messages and wire codes, as encoded by the first version.
 
-use peerage_types::codec::golden::{Sample, holds};
+use peerage_types::codec::golden::{Sample, assert_golden};
 use peerage_types::id::DataCenterId;
 use peerage_types::identity::Keypair;
 use serde_bytes::ByteBuf;
 
 use super::{
-    Answer, ClockReading, CloseCode, Hello, Refusal, RefusalCode, Start, StreamCode, StreamKind,
-    TwinWord,
+    BootId, ClockReading, CloseCode, DuplicateIdentityProof, Hello, HelloResponse, Refusal,
+    RefusalCode, StreamCode, StreamKind,
 };
 
 #[test]
-fn what_is_said_at_the_start_of_a_connection_stays_as_it_is() {
-    let word = |start| TwinWord::sign(&Keypair::from_seed([7; 32]), start, start);
-    let start = Start { boot: 3, instance: 4 };
+fn handshake_messages_match_golden_file() {
+    let word = |start| DuplicateIdentityProof::sign(&Keypair::from_seed([7; 32]), start, start);
+    let start = BootId { boot: 3, instance: 4 };
     let hello = Hello {
         wire_version: 1,
         datacenter: DataCenterId([5; 16]),
@@ -50,15 +50,25 @@ fn what_is_said_at_the_start_of_a_connection_stays_as_it_is() {
     };
     let evidence = vec![ByteBuf::from([4, 5])];
     let refusal = Refusal { evidence, ..Refusal::new(RefusalCode::Removed, "by root on pve-2") };
-    holds(
+    assert_golden(
         include_str!("golden.txt"),
         &[
             Sample::of("hello", hello.clone(), Hello::encode, Hello::decode),
             Sample::of("hello with the least", least, Hello::encode, Hello::decode),
-            Sample::of("answer: hello", Answer::Hello(hello), Answer::encode, Answer::decode),
-            Sample::of("answer: refusal", Answer::Refusal(refusal), Answer::encode, Answer::decode),
-            Sample::of("twin word", word(start), TwinWord::encode, |b| {
-                TwinWord::decode(b).ok_or(())
+            Sample::of(
+                "answer: hello",
+                HelloResponse::Hello(hello),
+                HelloResponse::encode,
+                HelloResponse::decode,
+            ),
+            Sample::of(
+                "answer: refusal",
+                HelloResponse::Refusal(refusal),
+                HelloResponse::encode,
+                HelloResponse::decode,
+            ),
+            Sample::of("twin word", word(start), DuplicateIdentityProof::encode, |b| {
+                DuplicateIdentityProof::decode(b).ok_or(())
             }),
             Sample::of(
                 "clock reading",
@@ -71,7 +81,7 @@ fn what_is_said_at_the_start_of_a_connection_stays_as_it_is() {
 }
 
 #[test]
-fn every_number_keeps_its_meaning() {
+fn wire_codes_are_stable() {
     fn named<T: std::fmt::Debug>(of: impl Fn(u64) -> T, last: u64) -> String {
         (0..=last).map(|number| format!("{number} {:?} ", of(number))).collect()
     }

@@ -1,4 +1,4 @@
-//! Batch signatures. One signature covers up to [`SIGNED_TOGETHER_MAX`] consecutive changes of a
+//! Batch signatures. One signature covers up to [`SIGNATURE_BATCH_MAX`] consecutive changes of a
 //! writer, so a batch costs little more than a single change.
 //!
 //! The signature covers the root of a Merkle tree over the body hashes (RFC 6962, section 2.1).
@@ -8,19 +8,19 @@
 use peerage_types::codec;
 use peerage_types::hash::sha256;
 use peerage_types::id::DataCenterId;
-use peerage_types::identity::{BadSignature, Domain, Keypair, SIGNATURE_LEN};
+use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN, SignatureError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_bytes::{ByteArray, ByteBuf};
 
-use crate::recent::Recent;
+use crate::intern::InternCache;
 use crate::vector::Dot;
 
 /// Maximum number of changes per signature. Each doubling adds 32 bytes to every change in a full
 /// batch.
-pub(crate) const SIGNED_TOGETHER_MAX: usize = 64;
+pub(crate) const SIGNATURE_BATCH_MAX: usize = 64;
 
 /// Maximum length of an audit path, in hashes and (below) in bytes.
-const DEPTH_MAX: usize = SIGNED_TOGETHER_MAX.ilog2() as usize;
+const DEPTH_MAX: usize = SIGNATURE_BATCH_MAX.ilog2() as usize;
 pub(super) const PATH_BYTES_MAX: usize = 32 * DEPTH_MAX;
 
 /// A SHA-256.
@@ -34,12 +34,12 @@ pub(super) type Hash = [u8; 32];
 pub(super) struct Signature {
     bytes: [u8; SIGNATURE_LEN],
     /// `None` if the change was signed on its own.
-    among: Option<Box<Among>>,
+    inclusion: Option<Box<InclusionProof>>,
 }
 
 /// A Merkle inclusion proof: the position of a change in its batch, and its audit path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Among {
+struct InclusionProof {
     index: u8,
     count: u8,
     /// Sibling hashes, from the leaf up to the root.
@@ -49,7 +49,7 @@ struct Among {
 impl Signature {
     /// Signs a batch of consecutive changes, given their body hashes and the dot of the first.
     /// Returns the signature of each change.
-    pub(super) fn of_all(
+    pub(super) fn sign_batch(
         key: &Keypair,
         datacenter: DataCenterId,
         first: &Dot,
@@ -59,28 +59,29 @@ impl Signature {
         let mut paths = Vec::from_iter(
             (0..bodies.len()).map(|index| Vec::with_capacity(depth(index, bodies.len()))),
         );
-        let root = root(bodies, &mut paths);
-        let bytes = key.sign(Domain::Change, &signed(datacenter, first, count, &root));
-        let among = |(index, path)| (count > 1).then(|| Box::new(Among { index, count, path }));
-        (0..count).zip(paths).map(among).map(|among| Self { bytes, among }).collect()
+        let root = merkle_root(bodies, &mut paths);
+        let bytes = key.sign(Domain::Change, &signed_message(datacenter, first, count, &root));
+        let inclusion =
+            |(index, path)| (count > 1).then(|| Box::new(InclusionProof { index, count, path }));
+        (0..count).zip(paths).map(inclusion).map(|inclusion| Self { bytes, inclusion }).collect()
     }
 
     /// Parses a signature from the start of `bytes`. Returns it and the remaining bytes.
     pub(super) fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (&[count, index], rest) = bytes.split_first_chunk()?;
-        if usize::from(count) > SIGNED_TOGETHER_MAX || index >= count {
+        if usize::from(count) > SIGNATURE_BATCH_MAX || index >= count {
             return None;
         }
         let (signature, rest) = rest.split_first_chunk()?;
         let (path, rest) = rest.split_at_checked(32 * depth(index.into(), count.into()))?;
         let path = path.as_chunks().0.to_vec();
-        let among = (count > 1).then(|| Box::new(Among { index, count, path }));
-        Some((Self { bytes: *signature, among }, rest))
+        let inclusion = (count > 1).then(|| Box::new(InclusionProof { index, count, path }));
+        Some((Self { bytes: *signature, inclusion }, rest))
     }
 
     /// Appends the encoded signature to `bytes`.
     pub(super) fn append(&self, bytes: &mut Vec<u8>) {
-        let (index, count, path) = self.place();
+        let (index, count, path) = self.batch_position();
         for part in [&[count, index][..], &self.bytes, path.as_flattened()] {
             bytes.extend_from_slice(part);
         }
@@ -93,8 +94,10 @@ impl Signature {
     }
 
     /// Returns the index in the batch, the batch size and the audit path.
-    fn place(&self) -> (u8, u8, &[Hash]) {
-        self.among.as_ref().map_or((0, 1, &[]), |among| (among.index, among.count, &among.path))
+    fn batch_position(&self) -> (u8, u8, &[Hash]) {
+        self.inclusion
+            .as_ref()
+            .map_or((0, 1, &[]), |inclusion| (inclusion.index, inclusion.count, &inclusion.path))
     }
 
     /// Verifies that the writer of `dot` signed the change whose body hash is `body`.
@@ -103,17 +106,17 @@ impl Signature {
         datacenter: DataCenterId,
         dot: &Dot,
         body: &Hash,
-        checked: &mut Checked,
-    ) -> Result<(), BadSignature> {
-        let (index, count, path) = self.place();
-        let first = Dot { seq: dot.seq.checked_sub(index.into()).ok_or(BadSignature)?, ..*dot };
-        let root = checked.climb(index.into(), count.into(), *body, path);
+        checked: &mut SignatureCache,
+    ) -> Result<(), SignatureError> {
+        let (index, count, path) = self.batch_position();
+        let first = Dot { seq: dot.seq.checked_sub(index.into()).ok_or(SignatureError)?, ..*dot };
+        let root = checked.root_from_path(index.into(), count.into(), *body, path);
         let claim = (root, datacenter, first, count, self.bytes);
         let verified = || {
-            let signed = signed(datacenter, &first, count, &root);
+            let signed = signed_message(datacenter, &first, count, &root);
             dot.writer.node.verify(Domain::Change, &signed, &self.bytes).map(|()| claim)
         };
-        checked.claims.find_or(|known| *known == claim, verified).map(drop)
+        checked.claims.get_or_try_insert(|known| *known == claim, verified).map(drop)
     }
 }
 
@@ -136,60 +139,60 @@ impl<'de> Deserialize<'de> for Signature {
 /// A cache for signature verification. Consecutive changes often share a signature and most of
 /// their audit path.
 #[derive(Debug, Default)]
-pub struct Checked {
+pub struct SignatureCache {
     /// The most recently verified signatures, each with the data that it covers. Several members
     /// often forward the same change in quick succession.
-    claims: Recent<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
+    claims: InternCache<(Hash, DataCenterId, Dot, u8, [u8; SIGNATURE_LEN])>,
     /// The most recently hashed node at each tree level, as `[left, right, hash]`.
     nodes: [Option<[Hash; 3]>; DEPTH_MAX],
 }
 
-impl Checked {
+impl SignatureCache {
     /// Computes the Merkle root from a leaf and its audit path. The path must have the length given
     /// by [`depth`].
-    fn climb(&mut self, index: usize, count: usize, body: Hash, path: &[Hash]) -> Hash {
-        let Some((beside, below)) = path.split_last() else { return body };
-        let (left, right) = match left_of(count) {
-            left if index < left => (self.climb(index, left, body, below), *beside),
-            left => (*beside, self.climb(index - left, count - left, body, below)),
+    fn root_from_path(&mut self, index: usize, count: usize, body: Hash, path: &[Hash]) -> Hash {
+        let Some((sibling, below)) = path.split_last() else { return body };
+        let (left, right) = match left_subtree_size(count) {
+            left if index < left => (self.root_from_path(index, left, body, below), *sibling),
+            left => (*sibling, self.root_from_path(index - left, count - left, body, below)),
         };
         match &mut self.nodes[below.len()] {
             Some([l, r, hash]) if (*l, *r) == (left, right) => *hash,
-            known => known.insert([left, right, node(&left, &right)])[2],
+            known => known.insert([left, right, node_hash(&left, &right)])[2],
         }
     }
 }
 
 /// Returns the message that is signed. The sequence numbers of the batch follow from `first`.
-fn signed(datacenter: DataCenterId, first: &Dot, count: u8, root: &Hash) -> Vec<u8> {
+fn signed_message(datacenter: DataCenterId, first: &Dot, count: u8, root: &Hash) -> Vec<u8> {
     codec::encode(&(datacenter, first, count, ByteArray::new(*root)))
 }
 
-fn node(left: &Hash, right: &Hash) -> Hash {
+fn node_hash(left: &Hash, right: &Hash) -> Hash {
     sha256(&[&[1], left, right])
 }
 
 /// Returns the number of leaves in the left subtree: the largest power of two below `count`.
-fn left_of(count: usize) -> usize {
+fn left_subtree_size(count: usize) -> usize {
     count.next_power_of_two() / 2
 }
 
 /// Computes the Merkle root of `bodies`, and extends the audit path of each leaf.
-fn root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
+fn merkle_root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
     if let [one] = bodies {
         return *one;
     }
-    let (left, right) = bodies.split_at(left_of(bodies.len()));
+    let (left, right) = bodies.split_at(left_subtree_size(bodies.len()));
     let (of_left, of_right) = paths.split_at_mut(left.len());
-    let (left, right) = (root(left, of_left), root(right, of_right));
+    let (left, right) = (merkle_root(left, of_left), merkle_root(right, of_right));
     of_left.iter_mut().for_each(|path| path.push(right));
     of_right.iter_mut().for_each(|path| path.push(left));
-    node(&left, &right)
+    node_hash(&left, &right)
 }
 
 /// Returns the audit path length for leaf `index` in a tree of `count` leaves.
 fn depth(index: usize, count: usize) -> usize {
-    match left_of(count) {
+    match left_subtree_size(count) {
         _ if count == 1 => 0,
         left if index < left => 1 + depth(index, left),
         left => 1 + depth(index - left, count - left),
@@ -203,21 +206,22 @@ mod tests {
 
     const DC: DataCenterId = DataCenterId([9; 16]);
 
-    fn first(key: &Keypair) -> Dot {
+    fn first_dot(key: &Keypair) -> Dot {
         Dot { writer: Writer { node: key.node_id(), incarnation: 5 }, seq: 7 }
     }
 
     #[test]
-    fn each_of_any_number_can_be_checked_alone_and_only_as_what_it_is() {
+    fn each_change_in_a_batch_verifies_on_its_own() {
         let key = Keypair::from_seed([1; 32]);
-        let bodies: Vec<Hash> = (0..SIGNED_TOGETHER_MAX as u8).map(|n| [n; 32]).collect();
+        let bodies: Vec<Hash> = (0..SIGNATURE_BATCH_MAX as u8).map(|n| [n; 32]).collect();
         for count in 1..=bodies.len() {
-            let signatures = Signature::of_all(&key, DC, &first(&key), &bodies[..count]);
+            let signatures = Signature::sign_batch(&key, DC, &first_dot(&key), &bodies[..count]);
             for (index, signature) in signatures.iter().enumerate() {
                 let bytes = [&signature.encode()[..], b"rest"].concat();
                 assert_eq!(Signature::split(&bytes), Some((signature.clone(), &b"rest"[..])));
-                let dot = Dot { seq: 7 + index as u64, ..first(&key) };
-                let check = |dot, body| signature.check(DC, &dot, body, &mut Checked::default());
+                let dot = Dot { seq: 7 + index as u64, ..first_dot(&key) };
+                let check =
+                    |dot, body| signature.check(DC, &dot, body, &mut SignatureCache::default());
                 assert_eq!(check(dot, &bodies[index]), Ok(()), "{index} of {count}");
                 assert!(check(dot, &[99; 32]).is_err());
                 assert!(check(Dot { seq: dot.seq + 1, ..dot }, &bodies[index]).is_err());
@@ -226,57 +230,59 @@ mod tests {
     }
 
     #[test]
-    fn what_was_checked_counts_for_nothing_else() {
+    fn cache_does_not_validate_other_changes() {
         let (key, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
         let bodies = [[1; 32], [2; 32], [3; 32]];
-        let signatures = Signature::of_all(&key, DC, &first(&key), &bodies);
-        let mut checked = Checked::default();
-        assert_eq!(signatures[0].check(DC, &first(&key), &bodies[0], &mut checked), Ok(()));
-        let second = Dot { seq: 8, ..first(&key) };
+        let signatures = Signature::sign_batch(&key, DC, &first_dot(&key), &bodies);
+        let mut checked = SignatureCache::default();
+        assert_eq!(signatures[0].check(DC, &first_dot(&key), &bodies[0], &mut checked), Ok(()));
+        let second = Dot { seq: 8, ..first_dot(&key) };
         assert_eq!(signatures[1].check(DC, &second, &bodies[1], &mut checked), Ok(()));
         assert!(signatures[1].check(DC, &second, &bodies[2], &mut checked).is_err());
-        assert!(signatures[0].check(DC, &first(&other), &bodies[0], &mut checked).is_err());
+        assert!(signatures[0].check(DC, &first_dot(&other), &bodies[0], &mut checked).is_err());
         assert!(
             signatures[0]
-                .check(DataCenterId([8; 16]), &first(&key), &bodies[0], &mut checked)
+                .check(DataCenterId([8; 16]), &first_dot(&key), &bodies[0], &mut checked)
                 .is_err()
         );
     }
 
     #[test]
-    fn the_latest_signatures_are_kept_in_mind_and_no_wrong_one() {
-        let (key, mut checked) = (Keypair::from_seed([1; 32]), Checked::default());
-        let signed = |n: u8| Signature::of_all(&key, DC, &first(&key), &[[n; 32]]).remove(0);
+    fn cache_keeps_only_valid_signatures() {
+        let (key, mut checked) = (Keypair::from_seed([1; 32]), SignatureCache::default());
+        let signed =
+            |n: u8| Signature::sign_batch(&key, DC, &first_dot(&key), &[[n; 32]]).remove(0);
         for n in [1, 2, 1, 2] {
-            assert_eq!(signed(n).check(DC, &first(&key), &[n; 32], &mut checked), Ok(()));
-            assert!(signed(n + 1).check(DC, &first(&key), &[n; 32], &mut checked).is_err());
+            assert_eq!(signed(n).check(DC, &first_dot(&key), &[n; 32], &mut checked), Ok(()));
+            assert!(signed(n + 1).check(DC, &first_dot(&key), &[n; 32], &mut checked).is_err());
         }
         assert_eq!(checked.claims.len(), 2, "each was verified once");
     }
 
     #[test]
-    fn after_its_neighbour_a_change_holds_with_no_other_audit_path() {
+    fn cache_does_not_accept_a_wrong_audit_path() {
         let key = Keypair::from_seed([1; 32]);
-        let bodies: Vec<Hash> = (0..SIGNED_TOGETHER_MAX as u8 - 3).map(|n| [n; 32]).collect();
-        let mut checked = Checked::default();
-        for (index, right) in Signature::of_all(&key, DC, &first(&key), &bodies).iter().enumerate()
+        let bodies: Vec<Hash> = (0..SIGNATURE_BATCH_MAX as u8 - 3).map(|n| [n; 32]).collect();
+        let mut checked = SignatureCache::default();
+        for (index, right) in
+            Signature::sign_batch(&key, DC, &first_dot(&key), &bodies).iter().enumerate()
         {
-            let dot = Dot { seq: 7 + index as u64, ..first(&key) };
-            for level in 0..right.place().2.len() {
+            let dot = Dot { seq: 7 + index as u64, ..first_dot(&key) };
+            for level in 0..right.batch_position().2.len() {
                 assert_eq!(right.check(DC, &dot, &bodies[index], &mut checked), Ok(()));
                 let mut wrong = right.clone();
-                wrong.among.as_mut().unwrap().path[level][0] ^= 1;
+                wrong.inclusion.as_mut().unwrap().path[level][0] ^= 1;
                 assert!(wrong.check(DC, &dot, &bodies[index], &mut checked).is_err());
             }
         }
     }
 
     #[test]
-    fn bytes_of_any_content_do_no_harm() {
+    fn split_rejects_invalid_batch_headers() {
         for count in 0..=255 {
             for index in 0..=255 {
                 let read = Signature::split(&[&[count, index][..], &[7; 300]].concat()).is_some();
-                assert_eq!(read, index < count && usize::from(count) <= SIGNED_TOGETHER_MAX);
+                assert_eq!(read, index < count && usize::from(count) <= SIGNATURE_BATCH_MAX);
                 assert!(Signature::split(&[count, index, 7]).is_none());
             }
         }

@@ -1,43 +1,43 @@
 //! Golden test of the replication wire format, as written by the first release.
 
-use peerage_types::codec::golden::{Sample, holds};
+use peerage_types::codec::golden::{Sample, assert_golden};
 use peerage_types::id::NodeId;
 use serde_bytes::{ByteArray, ByteBuf};
 
-use super::{CutAnswer, CutQuestion, Have, PushFrame, Seen, SyncFrame};
-use crate::cuts::Objection;
-use crate::floor::{Agreed, Closing, Consent, Cut, Floor, FloorMark};
-use crate::{Dot, Vector, Writer};
+use super::{GcRequest, GcResponse, ProvenVector, PushFrame, SyncFrame, SyncSummary};
+use crate::gc_round::GcRejection;
+use crate::gc_watermark::{ClosedWriter, GcAck, GcCertificate, GcProposal, GcVersion, GcWatermark};
+use crate::{Dot, VersionVector, Writer};
 
 #[test]
-fn what_replicas_say_stays_as_it_is() {
+fn wire_format_matches_golden_file() {
     let writer = Writer { node: NodeId([1; 32]), incarnation: 7 };
-    let vector = Vector::from(vec![(writer, 9)]);
-    let floor = FloorMark { cuts: 2, id: 3 };
-    let have = Have { vector: vector.clone(), floor, contents: 4, salt: 5 };
-    let closing = Closing { writer, seen: 2, beyond: vec![4] };
-    let cut = Cut {
+    let vector = VersionVector::from(vec![(writer, 9)]);
+    let floor = GcVersion { cuts: 2, id: 3 };
+    let have = SyncSummary { vector: vector.clone(), floor, contents: 4, salt: 5 };
+    let closing = ClosedWriter { writer, seen: 2, beyond: vec![4] };
+    let cut = GcProposal {
         after: 5,
         vector: vector.clone(),
         closes: vec![closing],
         forgets: vec![],
         members: 6,
     };
-    let consent = Consent(ByteArray::new([8; 64]));
-    let agreed = Agreed { cut: cut.clone(), consents: vec![(writer.node, consent.clone())] };
-    let floor = Floor::default().with(&agreed);
+    let consent = GcAck(ByteArray::new([8; 64]));
+    let agreed = GcCertificate { cut: cut.clone(), consents: vec![(writer.node, consent.clone())] };
+    let floor = GcWatermark::default().with_round(&agreed);
     let sync = |name, frame| Sample::of(name, frame, SyncFrame::encode, SyncFrame::decode);
     let push = |name, frame| Sample::of(name, frame, PushFrame::encode, PushFrame::decode);
-    let asks = |name, frame| Sample::of(name, frame, CutQuestion::encode, CutQuestion::decode);
-    let says = |name, frame| Sample::of(name, frame, CutAnswer::encode, CutAnswer::decode);
+    let asks = |name, frame| Sample::of(name, frame, GcRequest::encode, GcRequest::decode);
+    let says = |name, frame| Sample::of(name, frame, GcResponse::encode, GcResponse::decode);
     let changes = vec![ByteBuf::from([1, 2]), ByteBuf::new()];
-    holds(
+    assert_golden(
         include_str!("golden.txt"),
         &[
             sync("session: have", SyncFrame::Have(have)),
             sync(
                 "session: part",
-                SyncFrame::Part(Seen { vector: vector.clone(), tallies: vec![] }),
+                SyncFrame::Part(ProvenVector { vector: vector.clone(), tallies: vec![] }),
             ),
             sync("session: cuts", SyncFrame::Cuts(vec![agreed.clone()])),
             sync("session: parts", SyncFrame::Parts(vec![0, u64::MAX])),
@@ -45,7 +45,7 @@ fn what_replicas_say_stays_as_it_is() {
             sync("session: floor", SyncFrame::Floor(ByteBuf::from([3]))),
             sync(
                 "session: done",
-                SyncFrame::Done(Seen { vector: vector.clone(), tallies: vec![] }),
+                SyncFrame::Done(ProvenVector { vector: vector.clone(), tallies: vec![] }),
             ),
             sync("session: kept", SyncFrame::Kept(vector)),
             push(
@@ -53,15 +53,15 @@ fn what_replicas_say_stays_as_it_is() {
                 PushFrame::Changes { changes, relay: true, receipt: true, floor: 5 },
             ),
             push("push: receipt", PushFrame::Receipt(vec![Dot { writer, seq: 9 }])),
-            asks("cut: agree", CutQuestion::Agree(cut)),
-            asks("cut: add", CutQuestion::Add(agreed)),
-            asks("cut: stand", CutQuestion::Stand(5)),
-            says("cut: yes", CutAnswer::Yes),
-            says("cut: agreed", CutAnswer::Agreed(consent)),
-            says("cut: no, differs", CutAnswer::No(Objection::Differs)),
-            says("cut: no, writes", CutAnswer::No(Objection::Writes(writer))),
-            says("cut: no, members", CutAnswer::No(Objection::Members)),
-            Sample::of("floor", floor, Floor::encode, Floor::decode),
+            asks("cut: agree", GcRequest::Agree(cut)),
+            asks("cut: add", GcRequest::Add(agreed)),
+            asks("cut: stand", GcRequest::Stand(5)),
+            says("cut: yes", GcResponse::Yes),
+            says("cut: agreed", GcResponse::Agreed(consent)),
+            says("cut: no, differs", GcResponse::No(GcRejection::Differs)),
+            says("cut: no, writes", GcResponse::No(GcRejection::Writes(writer))),
+            says("cut: no, members", GcResponse::No(GcRejection::Members)),
+            Sample::of("floor", floor, GcWatermark::encode, GcWatermark::decode),
         ],
     );
 }

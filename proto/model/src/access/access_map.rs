@@ -10,21 +10,24 @@ use peerage_types::id::{GrantId, GroupId, NodeId, RoleId, SessionId, TokenId, Us
 use peerage_types::time::Hlc;
 use serde_json::json;
 
-use super::account::{Account, Group, Groups, Wish, nesting, settle_groups, with_outer};
+use super::account::{
+    Account, AccountUpdate, Group, Groups, group_with_ancestors, nesting_depth,
+    update_inherited_groups,
+};
 use super::caller::Rank;
 use super::grant::{Grant, Grantee};
-use super::names::{Name, Named, folded, same_name, settle};
-use super::place::{Place, PlaceError};
-use super::record::{MADE_ON, ROOT, Record, Subject, Touch, field};
+use super::names::{Name, Named, fold_name, resolve_name_conflicts, same_name};
+use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, field};
+use super::resource_path::{ResourcePath, ResourcePathError};
 use super::role::{BuiltIn, RoleRef, Verbs};
 use super::token::{Scope, Token};
 
 /// Maximum number of individually revoked sessions. Beyond that, all of the user's sessions are
 /// revoked instead.
-const ENDED_MAX: usize = 1024;
+const REVOKED_SESSIONS_MAX: usize = 1024;
 
 /// Minimum length of an ID prefix. Shorter input is treated as a name.
-const DIGITS_MIN: usize = 8;
+const ID_PREFIX_MIN: usize = 8;
 
 /// The fields of a role's record.
 const NAME: &str = "name";
@@ -35,7 +38,7 @@ const MAY: &str = "may:";
 
 /// A custom (user-defined) role.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnRole {
+pub struct CustomRole {
     /// The role ID.
     pub id: RoleId,
     /// The role name.
@@ -50,7 +53,7 @@ pub struct OwnRole {
     pub removed: bool,
 }
 
-impl OwnRole {
+impl CustomRole {
     fn read(id: RoleId, record: &Record) -> Self {
         let verbs = |all: bool| {
             let elements = record.elements(MAY).filter(|(_, is_sure)| all || *is_sure);
@@ -58,17 +61,17 @@ impl OwnRole {
         };
         Self {
             id,
-            name: Name::new(record.text(NAME).unwrap_or_default(), record.since(NAME)),
+            name: Name::new(record.text(NAME).unwrap_or_default(), record.written_at(NAME)),
             comment: record.text(COMMENT),
             sure: verbs(false),
             maybe: verbs(true),
-            removed: record.maybe(REMOVED),
+            removed: record.is_set_by_any(REMOVED),
         }
     }
 
     /// Returns the edit that sets a role's name, comment and verbs. `None` leaves a value
     /// unchanged. `before` is the current role.
-    pub fn editing(
+    pub fn update_edit(
         before: Option<&Self>,
         name: Option<&str>,
         comment: Option<&str>,
@@ -95,7 +98,7 @@ impl OwnRole {
     }
 }
 
-impl Named for OwnRole {
+impl Named for CustomRole {
     fn name(&self) -> &Name {
         &self.name
     }
@@ -115,26 +118,26 @@ impl Named for OwnRole {
 pub struct Access {
     accounts: BTreeMap<UserId, Arc<Account>>,
     groups: BTreeMap<GroupId, Arc<Group>>,
-    roles: BTreeMap<RoleId, Arc<OwnRole>>,
+    roles: BTreeMap<RoleId, Arc<CustomRole>>,
     grants: BTreeMap<GrantId, Arc<Grant>>,
     tokens: BTreeMap<TokenId, Arc<Token>>,
-    ended: BTreeMap<SessionId, u64>,
+    revoked_sessions: BTreeMap<SessionId, u64>,
 }
 
 impl Access {
     /// Whether `path` is an RBAC record.
-    pub fn reads(path: &Path) -> bool {
+    pub fn is_access_path(path: &Path) -> bool {
         path.as_str().starts_with(ROOT)
     }
 
     /// Builds the configuration from a replica.
     pub fn of(replica: &Replica) -> Self {
-        Self::default().after(replica, replica.documents(ROOT).map(|(path, _)| path))
+        Self::default().with_changes(replica, replica.documents(ROOT).map(|(path, _)| path))
     }
 
     /// Returns the configuration updated for changes at these paths. Equivalent to
     /// [`of`](Self::of).
-    pub fn after<'p>(
+    pub fn with_changes<'p>(
         &self,
         replica: &Replica,
         changed: impl IntoIterator<Item = &'p Path>,
@@ -142,23 +145,23 @@ impl Access {
         let mut access = self.clone();
         for path in changed {
             let Some(subject) = Subject::at(path) else { continue };
-            access.take(subject, record(replica, subject).as_ref());
+            access.load_record(subject, record(replica, subject).as_ref());
         }
-        access.settled()
+        access.with_derived_state()
     }
 
     /// Returns the configuration as it would be if `edits` were written at time `at`.
-    pub fn edited(&self, replica: &Replica, edits: &[(Path, Edit)], at: Hlc) -> Self {
+    pub fn with_edits(&self, replica: &Replica, edits: &[(Path, Edit)], at: Hlc) -> Self {
         let mut access = self.clone();
         for (path, edit) in edits {
             let Some(subject) = Subject::at(path) else { continue };
             let before = record(replica, subject).unwrap_or_default();
-            access.take(subject, Some(&before.edited(edit, at)));
+            access.load_record(subject, Some(&before.with_edit(edit, at)));
         }
-        access.settled()
+        access.with_derived_state()
     }
 
-    fn take(&mut self, subject: Subject, record: Option<&Record>) {
+    fn load_record(&mut self, subject: Subject, record: Option<&Record>) {
         fn put<I: Ord, T>(all: &mut BTreeMap<I, Arc<T>>, id: I, one: Option<T>) {
             match one {
                 Some(one) => all.insert(id, Arc::new(one)),
@@ -173,7 +176,7 @@ impl Access {
                 put(&mut self.groups, id, record.map(|record| Group::read(id, record)));
             }
             Subject::Role(id) => {
-                put(&mut self.roles, id, record.map(|record| OwnRole::read(id, record)));
+                put(&mut self.roles, id, record.map(|record| CustomRole::read(id, record)));
             }
             Subject::Grant(id) => {
                 put(&mut self.grants, id, record.and_then(|record| Grant::read(id, record)));
@@ -187,17 +190,17 @@ impl Access {
                         record.elements("").filter_map(|(id, _)| Some((id, id.parse().ok()?)));
                     ids.filter_map(|(field, id)| Some((id, record.latest(field)?)))
                 });
-                self.ended = all.collect();
+                self.revoked_sessions = all.collect();
             }
         }
     }
 
-    fn settled(mut self) -> Self {
-        settle(&mut self.accounts);
-        settle(&mut self.groups);
-        settle(&mut self.roles);
-        settle(&mut self.tokens);
-        settle_groups(&mut self.accounts, &self.groups);
+    fn with_derived_state(mut self) -> Self {
+        resolve_name_conflicts(&mut self.accounts);
+        resolve_name_conflicts(&mut self.groups);
+        resolve_name_conflicts(&mut self.roles);
+        resolve_name_conflicts(&mut self.tokens);
+        update_inherited_groups(&mut self.accounts, &self.groups);
         self
     }
 
@@ -215,7 +218,7 @@ impl Access {
     pub fn account_named(&self, text: &str) -> Option<&Account> {
         match text.parse() {
             Ok(id) => self.account(&id),
-            Err(_) => named(self.accounts(), |account| account.id, text),
+            Err(_) => find_by_name_or_id(self.accounts(), |account| account.id, text),
         }
     }
 
@@ -232,21 +235,27 @@ impl Access {
     /// Parses a resource path such as `/nodes/pve-1`.
     ///
     /// # Errors
-    /// [`PlaceError`], with a suggested correction.
-    pub fn place(&self, path: &str, roster: &Roster) -> Result<Place, PlaceError> {
-        Place::meant(path, roster, |name| self.account_named(name).map(|account| account.id))
+    /// [`ResourcePathError`], with a suggested correction.
+    pub fn parse_resource_path(
+        &self,
+        path: &str,
+        roster: &Roster,
+    ) -> Result<ResourcePath, ResourcePathError> {
+        ResourcePath::parse_named(path, roster, |name| {
+            self.account_named(name).map(|account| account.id)
+        })
     }
 
     /// Formats a resource path with names in place of IDs.
-    pub fn name_of_place(&self, place: &Place, roster: &Roster) -> String {
-        place.shown(roster, |id| self.name_of(id))
+    pub fn format_resource_path(&self, place: &ResourcePath, roster: &Roster) -> String {
+        place.format_named(roster, |id| self.name_of(id))
     }
 
     /// Formats a token scope with names in place of IDs.
     pub fn name_of_scope(&self, scope: &Scope, roster: &Roster) -> String {
         match scope {
             Scope::Role(role, place) => {
-                format!("{}@{}", self.name_of_role(role), self.name_of_place(place, roster))
+                format!("{}@{}", self.name_of_role(role), self.format_resource_path(place, roster))
             }
             other => other.to_string(),
         }
@@ -259,7 +268,7 @@ impl Access {
 
     /// Looks up a group by name or ID.
     pub fn group_named(&self, text: &str) -> Option<&Group> {
-        named(self.groups(), |group| group.id, text)
+        find_by_name_or_id(self.groups(), |group| group.id, text)
     }
 
     /// Returns a group's name, even if removed.
@@ -278,7 +287,7 @@ impl Access {
     fn name_in_list(&self, id: &GroupId) -> Option<String> {
         let group = self.groups.get(id)?;
         let name = &group.name.shown;
-        let still_counts = || self.forbids_of(Subject::Group(*id)).next().is_some();
+        let still_counts = || self.deny_rules_of(Subject::Group(*id)).next().is_some();
         match group.removed {
             false => Some(name.clone()),
             true => still_counts().then(|| format!("{name}~{}", id.short())),
@@ -296,18 +305,20 @@ impl Access {
     /// Returns the length of the longest nesting chain through this group. Exceeds
     /// [`NESTING_MAX`](super::NESTING_MAX) if there is a cycle.
     pub fn nesting_of_group(&self, id: GroupId) -> usize {
-        nesting(&self.groups, id)
+        nesting_depth(&self.groups, id)
     }
 
     /// Returns the custom roles, ordered by ID.
-    pub fn own_roles(&self) -> impl Iterator<Item = &OwnRole> {
+    pub fn custom_roles(&self) -> impl Iterator<Item = &CustomRole> {
         self.roles.values().map(|role| &**role).filter(|role| !role.removed)
     }
 
     /// Looks up a role by name or ID.
     pub fn role_named(&self, text: &str) -> Option<RoleRef> {
-        let own =
-            || named(self.own_roles(), |role| role.id, text).map(|role| RoleRef::Own(role.id));
+        let own = || {
+            find_by_name_or_id(self.custom_roles(), |role| role.id, text)
+                .map(|role| RoleRef::Own(role.id))
+        };
         BuiltIn::named(text).map(RoleRef::BuiltIn).or_else(own)
     }
 
@@ -339,7 +350,7 @@ impl Access {
     }
 
     /// Returns a copy in which no grant is suspended.
-    pub(super) fn without_rests(&self) -> Self {
+    pub(super) fn without_suspensions(&self) -> Self {
         let mut access = self.clone();
         let resting = access.grants.values_mut().filter(|grant| grant.rests_until_ms.is_some());
         resting.for_each(|grant| Arc::make_mut(grant).rests_until_ms = None);
@@ -347,7 +358,7 @@ impl Access {
     }
 
     /// Returns all grants including revoked ones, ordered by ID, excluding the defaults.
-    pub(super) fn any_grants(&self) -> impl Iterator<Item = &Grant> {
+    pub(super) fn all_grants(&self) -> impl Iterator<Item = &Grant> {
         self.grants.values().map(|grant| &**grant)
     }
 
@@ -363,7 +374,7 @@ impl Access {
         }
         let is_it = |grant: &&Grant| {
             let id = grant.id.map(|id| id.to_string()).unwrap_or_default();
-            text.len() >= DIGITS_MIN && id.starts_with(text)
+            text.len() >= ID_PREFIX_MIN && id.starts_with(text)
         };
         let mut alike = self.grants().filter(is_it);
         alike.next().filter(|_| alike.next().is_none())
@@ -394,8 +405,8 @@ impl Access {
             Grantee::User(id) => format!("user:{}", self.name_of(id)),
             Grantee::Group(id) => format!("group:{}", self.name_of_group(id)),
             Grantee::Token(id) => format!("token:{}", self.name_of_token(id)),
-            Grantee::Local(rank, None) => format!("local:{}", rank.word()),
-            Grantee::Local(rank, Some(id)) => format!("local:{}@{}", rank.word(), node(id)),
+            Grantee::Local(rank, None) => format!("local:{}", rank.as_str()),
+            Grantee::Local(rank, Some(id)) => format!("local:{}@{}", rank.as_str(), node(id)),
         }
     }
 
@@ -413,7 +424,7 @@ impl Access {
     pub fn token_named(&self, text: &str) -> Option<&Token> {
         match text.parse() {
             Ok(id) => self.token(&id),
-            Err(_) => named(self.tokens(), |token| token.id, text),
+            Err(_) => find_by_name_or_id(self.tokens(), |token| token.id, text),
         }
     }
 
@@ -423,17 +434,22 @@ impl Access {
     }
 
     /// Whether a session was revoked.
-    pub fn has_ended(&self, session: &SessionId) -> bool {
-        self.ended.contains_key(session)
+    pub fn is_session_revoked(&self, session: &SessionId) -> bool {
+        self.revoked_sessions.contains_key(session)
     }
 
     /// Returns the edit for [`Subject::Ended`] that revokes a session expiring at `ends_ms`, and
     /// prunes expired entries. Returns `None` if the list is full; all of the user's sessions must
     /// then be revoked.
-    pub fn ending(&self, session: SessionId, ends_ms: u64, now_ms: u64) -> Option<Edit> {
-        let over = self.ended.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
+    pub fn revoke_session_edit(
+        &self,
+        session: SessionId,
+        ends_ms: u64,
+        now_ms: u64,
+    ) -> Option<Edit> {
+        let over = self.revoked_sessions.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
         let unset: BTreeSet<_> = over.map(|(id, _)| field(&id.to_string())).collect();
-        if self.ended.len() - unset.len() >= ENDED_MAX {
+        if self.revoked_sessions.len() - unset.len() >= REVOKED_SESSIONS_MAX {
             return None;
         }
         let set = [(field(&session.to_string()), json!(ends_ms))].into();
@@ -441,13 +457,13 @@ impl Access {
     }
 
     /// Returns the edit that applies an update to the current record of a user or group.
-    pub fn changing(replica: &Replica, subject: Subject, wish: &Wish) -> Edit {
-        wish.edit(&record(replica, subject).unwrap_or_default())
+    pub fn update_edit(replica: &Replica, subject: Subject, update: &AccountUpdate) -> Edit {
+        update.edit(&record(replica, subject).unwrap_or_default())
     }
 
     /// Returns the edits that rewrite grants and tokens from the node `from` to its replacement
     /// `to`.
-    pub fn handing_over(replica: &Replica, from: NodeId, to: NodeId) -> Vec<(Path, Edit)> {
+    pub fn replace_node_edits(replica: &Replica, from: NodeId, to: NodeId) -> Vec<(Path, Edit)> {
         let (from, to) = (from.to_string(), to.to_string());
         let renamed = |(path, document): (&Path, &Document)| {
             let name = match Subject::at(path)? {
@@ -455,24 +471,27 @@ impl Access {
                 Subject::Token(_) => super::token::TOKEN,
                 _ => return None,
             };
-            let mut said = Record::of(document)?.value(name)?.clone();
+            let mut value_json = Record::of(document)?.value(name)?.clone();
             // The node on which it was created is left unchanged.
-            let made_on = said.as_object_mut()?.remove(MADE_ON);
-            let text = said.to_string();
+            let made_on = value_json.as_object_mut()?.remove(MADE_ON);
+            let text = value_json.to_string();
             // Plain text replacement is safe: 64 hex digits cannot match anything else.
             let text = text.contains(&from).then(|| text.replace(&from, &to))?;
-            let mut said: serde_json::Value = serde_json::from_str(&text).ok()?;
-            said.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
-            Some((path.clone(), Edit { set: [(field(name), said)].into(), ..Edit::default() }))
+            let mut value_json: serde_json::Value = serde_json::from_str(&text).ok()?;
+            value_json.as_object_mut()?.extend(made_on.map(|node| (MADE_ON.to_owned(), node)));
+            Some((
+                path.clone(),
+                Edit { set: [(field(name), value_json)].into(), ..Edit::default() },
+            ))
         };
         replica.documents(ROOT).filter_map(renamed).collect()
     }
 
     /// Returns the deny rules that name a role, a group or one of its parent groups. These block
     /// removal of the role or group, because users would assume that removing it lifts the rule.
-    pub fn forbids_of(&self, subject: Subject) -> impl Iterator<Item = &Grant> {
+    pub fn deny_rules_of(&self, subject: Subject) -> impl Iterator<Item = &Grant> {
         let groups = match subject {
-            Subject::Group(id) => with_outer(&self.groups, id),
+            Subject::Group(id) => group_with_ancestors(&self.groups, id),
             _ => BTreeSet::new(),
         };
         self.grants().filter(move |grant| {
@@ -487,11 +506,11 @@ impl Access {
 
     /// Returns the edits that remove a user, group or role, and revoke the grants and tokens that
     /// depend on it.
-    pub fn removing(
+    pub fn remove_edits(
         &self,
         replica: &Replica,
         subject: Subject,
-        touch: &Touch,
+        touch: &AuditStamp,
     ) -> Vec<(Path, Edit)> {
         let subject_record = record(replica, subject).unwrap_or_default();
         let is_for_it = |grant: &&Grant| match (subject, grant.to) {
@@ -505,10 +524,11 @@ impl Access {
             _ => matches!(subject, Subject::Role(id) if grant.role == RoleRef::Own(id)),
         };
         let grants = self.grants().filter(is_for_it).filter_map(|grant| grant.id);
-        let grants = grants.map(|id| (Subject::Grant(id).path(), Grant::ending(touch)));
+        let grants = grants.map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(touch)));
         let tokens = self.tokens().filter(|token| subject == Subject::User(token.user));
-        let tokens = tokens.map(|token| (Subject::Token(token.id).path(), Token::revoking(touch)));
-        let itself = (subject.path(), Wish::removing(&subject_record, touch));
+        let tokens =
+            tokens.map(|token| (Subject::Token(token.id).path(), Token::revoke_edit(touch)));
+        let itself = (subject.path(), AccountUpdate::remove_edit(&subject_record, touch));
         std::iter::once(itself).chain(grants).chain(tokens).collect()
     }
 }
@@ -518,18 +538,18 @@ fn record(replica: &Replica, subject: Subject) -> Option<Record> {
 }
 
 /// Finds an entry by exact ID, then by display name, then by unique ID prefix.
-fn named<'a, T: Named + 'a, I: Display>(
+fn find_by_name_or_id<'a, T: Named + 'a, I: Display>(
     all: impl Iterator<Item = &'a T>,
     id: impl Fn(&T) -> I,
     text: &str,
 ) -> Option<&'a T> {
-    let text = folded(text);
+    let text = fold_name(text);
     let (mut by_name, mut by_digits, mut alike) = (None, None, 0);
     for one in all {
-        if folded(&one.name().shown) == text {
+        if fold_name(&one.name().shown) == text {
             by_name = Some(one);
         }
-        if text.len() >= DIGITS_MIN {
+        if text.len() >= ID_PREFIX_MIN {
             let id = id(one).to_string();
             if id == text {
                 return Some(one);

@@ -7,9 +7,9 @@ use peerage_crdt::Edit;
 use peerage_types::id::{GroupId, UserId};
 use serde_json::json;
 
-use super::codes::Codes;
 use super::names::{Name, Named};
-use super::record::{Record, Touch, field};
+use super::record::{AuditStamp, Record, field};
+use super::totp::TotpState;
 
 /// Maximum nesting depth of groups.
 pub const NESTING_MAX: usize = 8;
@@ -55,7 +55,7 @@ impl Groups {
     /// Returns these groups plus their ancestors. `sure` is followed up to [`NESTING_MAX`] levels.
     /// `maybe` is followed without limit, because a partition may have produced a longer chain and
     /// deny rules must cover all of it.
-    fn with_outer(&self, groups: &BTreeMap<GroupId, Arc<Group>>) -> Self {
+    fn with_ancestors(&self, groups: &BTreeMap<GroupId, Arc<Group>>) -> Self {
         let is_there = |id: &GroupId| groups.get(id).is_some_and(|group| !group.removed);
         type Outer<'a> = &'a dyn Fn(&Group) -> BTreeSet<GroupId>;
         let all = |first: &BTreeSet<GroupId>, most: usize, outer: Outer<'_>| {
@@ -99,7 +99,7 @@ pub struct Account {
     /// Whether two passwords were set concurrently and none has been set since.
     pub password_contested: bool,
     /// The TOTP second factor, or `None` if the password suffices.
-    pub codes: Option<Codes>,
+    pub codes: Option<TotpState>,
     /// Only sessions that carry this string are valid. It is regenerated to revoke all sessions; if
     /// both sides of a partition do so, the sessions of both are revoked.
     pub generation: String,
@@ -116,18 +116,19 @@ impl Account {
         let given = record.text(NAME).unwrap_or_default();
         Self {
             id,
-            name: Name::new(given, record.since(NAME)),
-            disabled: record.maybe(DISABLED),
+            name: Name::new(given, record.written_at(NAME)),
+            disabled: record.is_set_by_any(DISABLED),
             comment: record.text(COMMENT),
             mail: record.text(MAIL),
             expires_ms: record.earliest(EXPIRES),
-            password: record.agreed(PASSWORD),
-            password_contested: record.maybe(PASSWORD) && record.agreed(PASSWORD).is_none(),
-            codes: Codes::read(record),
-            generation: record.joined(GENERATION),
+            password: record.agreed_text(PASSWORD),
+            password_contested: record.is_set_by_any(PASSWORD)
+                && record.agreed_text(PASSWORD).is_none(),
+            codes: TotpState::read(record),
+            generation: record.joined_text(GENERATION),
             groups: Groups::read(record),
             all_groups: Groups::default(),
-            removed: record.maybe(REMOVED),
+            removed: record.is_set_by_any(REMOVED),
         }
     }
 
@@ -157,10 +158,10 @@ impl Group {
         let given = record.text(NAME).unwrap_or_default();
         Self {
             id,
-            name: Name::new(given, record.since(NAME)),
+            name: Name::new(given, record.written_at(NAME)),
             comment: record.text(COMMENT),
             groups: Groups::read(record),
-            removed: record.maybe(REMOVED),
+            removed: record.is_set_by_any(REMOVED),
         }
     }
 }
@@ -194,12 +195,12 @@ impl Named for Group {
 }
 
 /// Recomputes each account's inherited groups.
-pub(super) fn settle_groups(
+pub(super) fn update_inherited_groups(
     accounts: &mut BTreeMap<UserId, Arc<Account>>,
     groups: &BTreeMap<GroupId, Arc<Group>>,
 ) {
     for account in accounts.values_mut() {
-        let all = account.groups.with_outer(groups);
+        let all = account.groups.with_ancestors(groups);
         if all != account.all_groups {
             Arc::make_mut(account).all_groups = all;
         }
@@ -207,14 +208,17 @@ pub(super) fn settle_groups(
 }
 
 /// Returns this group and all of its possible ancestors.
-pub(super) fn with_outer(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> BTreeSet<GroupId> {
+pub(super) fn group_with_ancestors(
+    groups: &BTreeMap<GroupId, Arc<Group>>,
+    id: GroupId,
+) -> BTreeSet<GroupId> {
     let alone = Groups { maybe: [id].into(), ..Groups::default() };
-    alone.with_outer(groups).maybe
+    alone.with_ancestors(groups).maybe
 }
 
 /// Returns the length of the longest nesting chain through this group. Exceeds [`NESTING_MAX`] if
 /// there is a cycle. The cost grows with the number of groups, not the number of chains.
-pub(super) fn nesting(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> usize {
+pub(super) fn nesting_depth(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> usize {
     type Ids = BTreeSet<GroupId>;
     let steps = |next: &dyn Fn(&Ids) -> Ids| {
         let rounds = std::iter::successors(Some(Ids::from([id])), |edge| Some(next(edge)));
@@ -233,7 +237,7 @@ pub(super) fn nesting(groups: &BTreeMap<GroupId, Arc<Group>>, id: GroupId) -> us
 
 /// An update to a user or group. `None` leaves a field unchanged; an empty string clears it.
 #[derive(Debug, Clone, Default)]
-pub struct Wish {
+pub struct AccountUpdate {
     /// The new name.
     pub name: Option<String>,
     /// The new comment.
@@ -254,10 +258,10 @@ pub struct Wish {
     pub quits: Vec<GroupId>,
 }
 
-impl Wish {
+impl AccountUpdate {
     /// Returns the edit that creates the user or group.
-    pub fn adding(&self, touch: &Touch) -> Edit {
-        touch.adding(self.edit(&Record::default()))
+    pub fn create_edit(&self, touch: &AuditStamp) -> Edit {
+        touch.stamp_creation(self.edit(&Record::default()))
     }
 
     /// Returns the edit that applies this update to `record`.
@@ -265,7 +269,7 @@ impl Wish {
         let mut edit = Edit::default();
         let mut put = |name: &str, value: Option<serde_json::Value>| match value {
             Some(value) => drop(edit.set.insert(field(name), value)),
-            None if record.maybe(name) => drop(edit.unset.insert(field(name))),
+            None if record.is_set_by_any(name) => drop(edit.unset.insert(field(name))),
             None => {}
         };
         let texts = [
@@ -295,9 +299,10 @@ impl Wish {
     /// Returns the edit that removes a user or group. Personal data and credentials are erased. The
     /// name stays for the history, and groups and rights stay for deny rules, which may still
     /// arrive from the other side of a partition.
-    pub(super) fn removing(record: &Record, touch: &Touch) -> Edit {
-        let codes = Codes::read(record).map(|codes| codes.ending().unset).unwrap_or_default();
-        let known = record.those_of(&[COMMENT, MAIL, PASSWORD, GENERATION]);
+    pub(super) fn remove_edit(record: &Record, touch: &AuditStamp) -> Edit {
+        let codes =
+            TotpState::read(record).map(|codes| codes.disable_edit().unset).unwrap_or_default();
+        let known = record.existing_fields(&[COMMENT, MAIL, PASSWORD, GENERATION]);
         Edit {
             set: [(field(REMOVED), touch.value())].into(),
             unset: known.chain(codes).collect(),

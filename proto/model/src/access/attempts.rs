@@ -8,36 +8,36 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_cluster::door::Source;
-use peerage_types::allowance::{Allowance, Bucket};
+use peerage_cluster::preauth::Source;
 use peerage_types::id::UserId;
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
 
-use super::names::{ACCESS_NAME_CHARS_MAX, folded};
+use super::names::{ACCESS_NAME_CHARS_MAX, fold_name};
 
 /// Limit per name and network: a burst of five, then one every 30 seconds.
-const OF_NAME: Allowance = Allowance { per_second: 1.0 / 30.0, burst: 5.0 };
+const PER_NAME: RateLimit = RateLimit { per_second: 1.0 / 30.0, burst: 5.0 };
 
 /// Limit per network: a burst of 30, then one every five seconds.
-const OF_NETWORK: Allowance = Allowance { per_second: 1.0 / 5.0, burst: 30.0 };
+const PER_NETWORK: RateLimit = RateLimit { per_second: 1.0 / 5.0, burst: 30.0 };
 
 /// Limit on TOTP attempts after a correct password: a burst of ten, then one every five minutes.
 /// Three of a million codes are valid at a time, so guessing takes three years on average.
-const OF_CODE: Allowance = Allowance { per_second: 1.0 / 300.0, burst: 10.0 };
+const PER_TOTP_USER: RateLimit = RateLimit { per_second: 1.0 / 300.0, burst: 10.0 };
 
 /// Maximum number of token buckets. The fullest, which had the fewest attempts, are evicted first.
-const REMEMBERED_MAX: usize = 8192;
+const BUCKETS_MAX: usize = 8192;
 
 /// There were too many attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many attempts: wait {} s", .wait.as_secs() + 1)]
-pub struct TooMany {
+pub struct TooManyAttempts {
     /// How long until the next attempt is allowed.
     pub wait: Duration,
 }
 
 /// The key of a token bucket.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Tried {
+enum AttemptKey {
     /// A name, from a network.
     Name(Source, String),
     /// Any name, from a network.
@@ -48,12 +48,12 @@ enum Tried {
     Code(UserId),
 }
 
-impl Tried {
-    const fn allowance(&self) -> Allowance {
+impl AttemptKey {
+    const fn rate_limit(&self) -> RateLimit {
         match self {
-            Self::Name(..) | Self::Own(_) => OF_NAME,
-            Self::Code(_) => OF_CODE,
-            Self::Any(_) => OF_NETWORK,
+            Self::Name(..) | Self::Own(_) => PER_NAME,
+            Self::Code(_) => PER_TOTP_USER,
+            Self::Any(_) => PER_NETWORK,
         }
     }
 }
@@ -61,83 +61,92 @@ impl Tried {
 /// An attempt in progress. It counts as failed unless refunded.
 #[derive(Debug)]
 #[must_use]
-pub struct Attempt(Vec<Tried>);
+pub struct Attempt(Vec<AttemptKey>);
 
 /// The sign-in rate limiter of one node.
 #[derive(Debug, Default)]
 pub struct Attempts {
-    left: BTreeMap<Tried, Bucket>,
+    left: BTreeMap<AttemptKey, TokenBucket>,
 }
 
 impl Attempts {
     /// Begins an attempt to sign in.
     ///
     /// # Errors
-    /// [`TooMany`], and the attempt does not count.
-    pub fn begin(&mut self, name: &str, source: Source, now: Duration) -> Result<Attempt, TooMany> {
+    /// [`TooManyAttempts`], and the attempt does not count.
+    pub fn begin(
+        &mut self,
+        name: &str,
+        source: Source,
+        now: Duration,
+    ) -> Result<Attempt, TooManyAttempts> {
         // Normalize the name. Truncation is safe because no valid name is this long.
-        let name = folded(name).chars().take(2 * ACCESS_NAME_CHARS_MAX).collect();
-        self.take(vec![Tried::Name(source, name), Tried::Any(source)], now)
+        let name = fold_name(name).chars().take(2 * ACCESS_NAME_CHARS_MAX).collect();
+        self.take(vec![AttemptKey::Name(source, name), AttemptKey::Any(source)], now)
     }
 
     /// Begins a signed-in user's attempt to re-enter the password.
     ///
     /// # Errors
-    /// [`TooMany`], and the attempt does not count.
-    pub fn begin_own(&mut self, user: UserId, now: Duration) -> Result<Attempt, TooMany> {
-        self.take(vec![Tried::Own(user)], now)
+    /// [`TooManyAttempts`], and the attempt does not count.
+    pub fn begin_reauth(
+        &mut self,
+        user: UserId,
+        now: Duration,
+    ) -> Result<Attempt, TooManyAttempts> {
+        self.take(vec![AttemptKey::Own(user)], now)
     }
 
     /// Begins a TOTP attempt after a correct password. It is counted across all networks, because
     /// the guesser already has the password.
     ///
     /// # Errors
-    /// [`TooMany`], and the attempt does not count.
-    pub fn begin_code(&mut self, user: UserId, now: Duration) -> Result<Attempt, TooMany> {
-        self.take(vec![Tried::Code(user)], now)
+    /// [`TooManyAttempts`], and the attempt does not count.
+    pub fn begin_code(&mut self, user: UserId, now: Duration) -> Result<Attempt, TooManyAttempts> {
+        self.take(vec![AttemptKey::Code(user)], now)
     }
 
-    fn take(&mut self, all: Vec<Tried>, now: Duration) -> Result<Attempt, TooMany> {
+    fn take(&mut self, all: Vec<AttemptKey>, now: Duration) -> Result<Attempt, TooManyAttempts> {
         for tried in &all {
-            let of = tried.allowance();
+            let of = tried.rate_limit();
             let Some(bucket) = self.left.get_mut(tried) else { continue };
             bucket.refill(of, now);
             if !bucket.has_one() {
-                return Err(TooMany { wait: bucket.wait(of) });
+                return Err(TooManyAttempts { wait: bucket.wait(of) });
             }
         }
         for tried in &all {
-            let full = || Bucket::full(tried.allowance(), now);
+            let full = || TokenBucket::full(tried.rate_limit(), now);
             self.left.entry(tried.clone()).or_insert_with(full).take();
         }
-        self.forget(now);
+        self.evict(now);
         Ok(Attempt(all))
     }
 
     /// Refunds an attempt that succeeded or was never evaluated.
-    pub fn give_back(&mut self, attempt: Attempt) {
+    pub fn refund(&mut self, attempt: Attempt) {
         for tried in attempt.0 {
             if let Some(bucket) = self.left.get_mut(&tried) {
-                bucket.give_back(tried.allowance());
+                bucket.give_back(tried.rate_limit());
             }
         }
     }
 
     /// Evicts the fullest buckets if there are too many.
-    fn forget(&mut self, now: Duration) {
-        if self.left.len() <= REMEMBERED_MAX {
+    fn evict(&mut self, now: Duration) {
+        if self.left.len() <= BUCKETS_MAX {
             return;
         }
-        let share = |tried: &Tried, bucket: &Bucket| {
-            let of = tried.allowance();
+        let share = |tried: &AttemptKey, bucket: &TokenBucket| {
+            let of = tried.rate_limit();
             let mut bucket = *bucket;
             bucket.refill(of, now);
-            bucket.share(of)
+            bucket.fill_ratio(of)
         };
         let mut shares: Vec<f64> = self.left.iter().map(|(key, b)| share(key, b)).collect();
         shares.sort_by(|a, b| b.total_cmp(a));
         // Evict a quarter at once, so that this runs rarely.
-        let bound = shares[REMEMBERED_MAX / 4];
+        let bound = shares[BUCKETS_MAX / 4];
         self.left.retain(|key, bucket| share(key, bucket) < bound);
     }
 }
@@ -151,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn who_guesses_at_a_name_is_slowed_and_its_user_gets_in_from_elsewhere() {
+    fn guessing_is_throttled_without_locking_out_the_user() {
         let mut attempts = Attempts::default();
         let now = Duration::from_secs(100);
         let tried = (0..1000).filter(|_| attempts.begin("Alice", from(1), now).is_ok()).count();
@@ -175,21 +184,21 @@ mod tests {
     }
 
     #[test]
-    fn a_good_attempt_gives_back_what_was_taken() {
+    fn successful_attempt_is_refunded() {
         let mut attempts = Attempts::default();
         for _ in 0..100 {
             let attempt = attempts.begin("alice", from(1), Duration::ZERO).unwrap();
-            attempts.give_back(attempt);
+            attempts.refund(attempt);
         }
     }
 
     #[test]
-    fn who_signs_in_now_and_then_tries_no_more_names_for_it() {
+    fn successful_sign_ins_do_not_raise_the_limit() {
         let mut attempts = Attempts::default();
         let tried = |n: &u32| {
             if n.is_multiple_of(5) {
                 let own = attempts.begin("mallory", from(1), Duration::ZERO);
-                own.into_iter().for_each(|own| attempts.give_back(own));
+                own.into_iter().for_each(|own| attempts.refund(own));
             }
             attempts.begin(&format!("u{n}"), from(1), Duration::ZERO).is_ok()
         };
@@ -197,22 +206,22 @@ mod tests {
     }
 
     #[test]
-    fn an_open_session_does_not_tell_its_users_password() {
+    fn reauthentication_is_rate_limited() {
         let (mut attempts, user) = (Attempts::default(), UserId([7; 16]));
-        let tries = (0..100).filter(|_| attempts.begin_own(user, Duration::ZERO).is_ok());
+        let tries = (0..100).filter(|_| attempts.begin_reauth(user, Duration::ZERO).is_ok());
         assert_eq!(tries.count(), 5);
-        assert!(attempts.begin_own(UserId([8; 16]), Duration::ZERO).is_ok());
+        assert!(attempts.begin_reauth(UserId([8; 16]), Duration::ZERO).is_ok());
     }
 
     #[test]
-    fn attempts_from_ever_new_networks_take_bounded_memory() {
+    fn memory_is_bounded_across_many_networks() {
         let mut attempts = Attempts::default();
         for _ in 0..5 {
             let _ = attempts.begin("alice", from(1), Duration::ZERO);
         }
         for n in 2..100_000 {
             let _ = attempts.begin("alice", from(n), Duration::ZERO);
-            assert!(attempts.left.len() <= REMEMBERED_MAX + 2);
+            assert!(attempts.left.len() <= BUCKETS_MAX + 2);
         }
         assert!(attempts.begin("alice", from(1), Duration::ZERO).is_err(), "it is remembered");
     }

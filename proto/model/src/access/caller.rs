@@ -16,7 +16,7 @@ pub enum Caller {
     /// A cluster user who has authenticated to this agent.
     User(User),
     /// A member that forwards the call of a process or of a user. No call is forwarded twice, so
-    /// [`Asker`] has no variant for a forwarded call.
+    /// [`OriginalCaller`] has no variant for a forwarded call.
     Forwarded(Forwarded),
 }
 
@@ -44,13 +44,13 @@ pub struct User {
     /// The user's name.
     pub name: String,
     /// How the user authenticated.
-    pub by: Proof,
+    pub by: AuthMethod,
 }
 
 /// The credential with which a user authenticated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Proof {
+pub enum AuthMethod {
     /// A session ticket.
     Session {
         /// The session.
@@ -68,13 +68,13 @@ pub struct Forwarded {
     /// The forwarding member.
     pub by: NodeId,
     /// The original caller.
-    pub asker: Asker,
+    pub asker: OriginalCaller,
 }
 
 /// The original caller of a forwarded call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Asker {
+pub enum OriginalCaller {
     /// A local user of the forwarding member's host.
     Local(Local),
     /// A cluster user.
@@ -97,7 +97,7 @@ pub struct Local {
 pub struct CallHead {
     /// The original caller.
     #[serde(rename = "a")]
-    pub asker: Asker,
+    pub asker: OriginalCaller,
 }
 
 impl CallHead {
@@ -135,7 +135,7 @@ impl Rank {
     pub const ALL: [Self; 3] = [Self::Root, Self::Group, Self::Others];
 
     /// Returns the name used in grants, as in `local:group`.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Root => "root",
             Self::Group => "group",
@@ -148,9 +148,8 @@ impl Caller {
     /// Returns the cluster user behind a direct or forwarded call.
     pub fn user(&self) -> Option<&User> {
         match self {
-            Self::User(user) | Self::Forwarded(Forwarded { asker: Asker::User(user), .. }) => {
-                Some(user)
-            }
+            Self::User(user)
+            | Self::Forwarded(Forwarded { asker: OriginalCaller::User(user), .. }) => Some(user),
             _ => None,
         }
     }
@@ -158,7 +157,7 @@ impl Caller {
     /// Returns the caller's session, if any.
     pub fn session(&self) -> Option<SessionId> {
         match (self, self.user()) {
-            (_, Some(User { by: Proof::Session { id, .. }, .. })) => Some(*id),
+            (_, Some(User { by: AuthMethod::Session { id, .. }, .. })) => Some(*id),
             (Self::Process(process), _) => process.session,
             _ => None,
         }
@@ -189,7 +188,7 @@ impl fmt::Display for Caller {
     }
 }
 
-impl fmt::Display for Asker {
+impl fmt::Display for OriginalCaller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Local(local) => f.write_str(&local.name),
@@ -215,7 +214,7 @@ impl fmt::Display for User {
     }
 }
 
-impl fmt::Display for Proof {
+impl fmt::Display for AuthMethod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Session { signer, .. } => write!(f, "session {}", signer.short()),
@@ -226,23 +225,23 @@ impl fmt::Display for Proof {
 
 #[cfg(test)]
 mod tests {
-    use peerage_types::codec::golden::{Sample, holds};
+    use peerage_types::codec::golden::{Sample, assert_golden};
 
     use super::*;
 
     #[test]
-    fn the_bytes_on_the_wire_stay_as_they_are() {
+    fn call_head_matches_golden_file() {
         let (id, name) = (UserId([1; 16]), "alice".to_owned());
-        let session = Proof::Session { id: SessionId([2; 16]), signer: NodeId([3; 32]) };
-        let user = |by| Asker::User(User { id, name: name.clone(), by });
-        let local = |rank| Asker::Local(Local { name: name.clone(), rank });
+        let session = AuthMethod::Session { id: SessionId([2; 16]), signer: NodeId([3; 32]) };
+        let user = |by| OriginalCaller::User(User { id, name: name.clone(), by });
+        let local = |rank| OriginalCaller::Local(Local { name: name.clone(), rank });
         let head =
             |name, asker| Sample::of(name, CallHead { asker }, CallHead::encode, CallHead::decode);
-        holds(
+        assert_golden(
             include_str!("golden.txt"),
             &[
                 head("session", user(session)),
-                head("token", user(Proof::Token(TokenId([4; 16])))),
+                head("token", user(AuthMethod::Token(TokenId([4; 16])))),
                 head("root", local(Rank::Root)),
                 head("group", local(Rank::Group)),
                 head("others", local(Rank::Others)),

@@ -6,15 +6,15 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::SignedChange;
 
 use super::access_map::Access;
-use super::grant::{Grant, RESTS};
+use super::grant::{Grant, SUSPENDED};
 use super::record::Subject;
 
 impl Grant {
     /// Describes the grant, with names in place of IDs.
-    pub fn told(&self, access: &Access, roster: &Roster) -> String {
+    pub fn describe(&self, access: &Access, roster: &Roster) -> String {
         let to = access.name_of_grantee(&self.to, |node| roster.name_of(node));
         let (role, place) =
-            (access.name_of_role(&self.role), access.name_of_place(&self.place, roster));
+            (access.name_of_role(&self.role), access.format_resource_path(&self.place, roster));
         let has = if self.forbid { "is forbidden" } else { "has" };
         let which = match self.id {
             Some(id) => format!("grant {}", id.short()),
@@ -28,7 +28,7 @@ impl Grant {
 impl Access {
     /// Describes an RBAC change for the event feed, or returns `None` if it is not worth reporting.
     /// `self` must already include the change.
-    pub fn told(&self, change: &SignedChange, roster: &Roster) -> Option<String> {
+    pub fn describe_change(&self, change: &SignedChange, roster: &Roster) -> Option<String> {
         let fields = || change.set.keys().chain(&change.unset).map(|field| field.as_str());
         let sets = |name: &str| change.set.contains_key(name);
         let what = if sets("removed") {
@@ -38,11 +38,11 @@ impl Access {
         } else if sets("added") || (sets("token") && sets("name")) {
             "added".to_owned()
         } else {
-            let words: BTreeSet<&str> = fields().filter_map(word).collect();
-            if words.is_empty() {
+            let labels: BTreeSet<&str> = fields().filter_map(field_label).collect();
+            if labels.is_empty() {
                 return None;
             }
-            format!("changed ({})", words.into_iter().collect::<Vec<_>>().join(", "))
+            format!("changed ({})", labels.into_iter().collect::<Vec<_>>().join(", "))
         };
         let about = match Subject::at(&change.path)? {
             Subject::User(id) => format!("the user {} was {what}", self.name_of(&id)),
@@ -52,11 +52,11 @@ impl Access {
             }
             Subject::Token(id) => format!("the token {} was {what}", self.name_of_token(&id)),
             Subject::Grant(id) => {
-                let told = self.any_grant(&id)?.told(self, roster);
-                match sets(RESTS) {
-                    _ if sets("removed") => format!("ended: {told}"),
-                    true => format!("does not count for a while: {told}"),
-                    false => told,
+                let description = self.any_grant(&id)?.describe(self, roster);
+                match sets(SUSPENDED) {
+                    _ if sets("removed") => format!("ended: {description}"),
+                    true => format!("does not count for a while: {description}"),
+                    false => description,
                 }
             }
             Subject::Ended => "a session was ended".to_owned(),
@@ -67,7 +67,7 @@ impl Access {
 }
 
 /// Returns a field's label in events, or `None` if changes to it are not reported.
-fn word(field: &str) -> Option<&str> {
+fn field_label(field: &str) -> Option<&str> {
     match field {
         "used_ms" => None,
         "totp" => Some("codes"),

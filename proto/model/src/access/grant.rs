@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::caller::Rank;
-use super::place::Place;
-use super::record::{Record, Touch, field};
+use super::record::{AuditStamp, Record, field};
+use super::resource_path::ResourcePath;
 use super::role::{BuiltIn, RoleRef};
 
 /// The fields of the record. A grant's content is immutable: it can only be created, suspended and
 /// revoked.
 pub(super) const GRANT: &str = "grant";
-pub(super) const RESTS: &str = "rests";
+pub(super) const SUSPENDED: &str = "rests";
 const REMOVED: &str = "removed";
 
 /// Maximum length of a grant's comment, in characters.
@@ -41,13 +41,13 @@ pub enum Grantee {
 /// A string that is not a valid grantee.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a user, group or token")]
-pub struct NoGrantee(String);
+pub struct ParseGranteeError(String);
 
 impl FromStr for Grantee {
-    type Err = NoGrantee;
+    type Err = ParseGranteeError;
 
-    fn from_str(text: &str) -> Result<Self, NoGrantee> {
-        let wrong = || NoGrantee(text.chars().take(80).collect());
+    fn from_str(text: &str) -> Result<Self, ParseGranteeError> {
+        let wrong = || ParseGranteeError(text.chars().take(80).collect());
         let (kind, rest) = text.split_once(':').ok_or_else(wrong)?;
         let (name, node) = match rest.split_once('@') {
             Some((name, node)) if kind == "local" => {
@@ -55,7 +55,7 @@ impl FromStr for Grantee {
             }
             _ => (rest, None),
         };
-        let rank = || Rank::ALL.into_iter().find(|rank| rank.word() == name);
+        let rank = || Rank::ALL.into_iter().find(|rank| rank.as_str() == name);
         match kind {
             "user" => name.parse().map(Self::User).map_err(|_| wrong()),
             "group" => name.parse().map(Self::Group).map_err(|_| wrong()),
@@ -67,9 +67,9 @@ impl FromStr for Grantee {
 }
 
 impl TryFrom<String> for Grantee {
-    type Error = NoGrantee;
+    type Error = ParseGranteeError;
 
-    fn try_from(text: String) -> Result<Self, NoGrantee> {
+    fn try_from(text: String) -> Result<Self, ParseGranteeError> {
         text.parse()
     }
 }
@@ -87,8 +87,8 @@ impl fmt::Display for Grantee {
             Self::User(id) => write!(f, "user:{id}"),
             Self::Group(id) => write!(f, "group:{id}"),
             Self::Token(id) => write!(f, "token:{id}"),
-            Self::Local(rank, None) => write!(f, "local:{}", rank.word()),
-            Self::Local(rank, Some(node)) => write!(f, "local:{}@{node}", rank.word()),
+            Self::Local(rank, None) => write!(f, "local:{}", rank.as_str()),
+            Self::Local(rank, Some(node)) => write!(f, "local:{}@{node}", rank.as_str()),
         }
     }
 }
@@ -103,7 +103,7 @@ pub struct Grant {
     /// The role.
     pub role: RoleRef,
     /// The resource path.
-    pub place: Place,
+    pub place: ResourcePath,
     /// Whether the grant also applies below that path.
     pub propagate: bool,
     /// Whether this is a deny rule, which overrides any grant of the role's verbs.
@@ -128,13 +128,13 @@ static DEFAULTS: LazyLock<[Grant; 3]> = LazyLock::new(|| {
             Rank::Root | Rank::Group => BuiltIn::Administrator,
             Rank::Others => BuiltIn::Auditor,
         };
-        Grant::new(Grantee::Local(rank, None), RoleRef::BuiltIn(role), Place::root())
+        Grant::new(Grantee::Local(rank, None), RoleRef::BuiltIn(role), ResourcePath::root())
     })
 });
 
 impl Grant {
     /// Creates a grant that applies to a path and everything below it, and never expires.
-    pub fn new(to: Grantee, role: RoleRef, place: Place) -> Self {
+    pub fn new(to: Grantee, role: RoleRef, place: ResourcePath) -> Self {
         Self {
             id: None,
             to,
@@ -157,8 +157,8 @@ impl Grant {
     }
 
     /// Whether the grant is in effect at `now_ms`.
-    pub fn holds_at(&self, now_ms: u64) -> bool {
-        !self.is_over_at(now_ms) && !self.rests_at(now_ms)
+    pub fn is_active_at(&self, now_ms: u64) -> bool {
+        !self.is_over_at(now_ms) && !self.is_suspended_at(now_ms)
     }
 
     /// Whether the grant is revoked or expired at `now_ms`.
@@ -167,24 +167,24 @@ impl Grant {
     }
 
     /// Whether the grant is suspended at `now_ms`.
-    pub fn rests_at(&self, now_ms: u64) -> bool {
+    pub fn is_suspended_at(&self, now_ms: u64) -> bool {
         !self.is_over_at(now_ms) && self.rests_until_ms.is_some_and(|until| now_ms < until)
     }
 
     /// Decodes a grant. Returns `None` if a newer version wrote something that this one cannot
     /// parse.
     pub(super) fn read(id: GrantId, record: &Record) -> Option<Self> {
-        let said = record.value(GRANT)?;
-        let text = |name: &str| said.get(name).and_then(Value::as_str);
-        let flag = |name: &str| said.get(name).and_then(Value::as_bool).unwrap_or(false);
+        let stored = record.value(GRANT)?;
+        let text = |name: &str| stored.get(name).and_then(Value::as_str);
+        let flag = |name: &str| stored.get(name).and_then(Value::as_bool).unwrap_or(false);
         Some(Self {
             id: Some(id),
             to: text("to")?.parse().ok()?,
             role: text("role")?.parse().ok()?,
-            place: Place::read(text("path")?)?,
+            place: ResourcePath::read(text("path")?)?,
             propagate: flag("propagate"),
             forbid: flag("forbid"),
-            until_ms: match said.get("until_ms") {
+            until_ms: match stored.get("until_ms") {
                 // Fail closed: an unreadable expiry ends a grant, but not a deny rule.
                 Some(until) => until.as_u64().or((!flag("forbid")).then_some(0)),
                 None => None,
@@ -192,7 +192,7 @@ impl Grant {
             // Fail closed: an unreadable suspension continues for a grant, and is over for a deny
             // rule.
             rests_until_ms: {
-                let rests = record.numbers(RESTS, "until_ms");
+                let rests = record.numbers(SUSPENDED, "until_ms");
                 match flag("forbid") {
                     true => rests.map(|until| until.unwrap_or(0)).min(),
                     false => rests.map(|until| until.unwrap_or(u64::MAX)).max(),
@@ -200,32 +200,32 @@ impl Grant {
             },
             reason: text("reason").map(str::to_owned),
             who: text("who").map(str::to_owned),
-            ended: record.maybe(REMOVED),
+            ended: record.is_set_by_any(REMOVED),
         })
     }
 
     /// Returns the edit that creates the grant, for [`Subject::Grant`](super::Subject::Grant).
-    pub fn making(&self, touch: &Touch) -> Edit {
-        let mut said = touch.value();
+    pub fn create_edit(&self, touch: &AuditStamp) -> Edit {
+        let mut stored = touch.value();
         let more = json!({
             "to": self.to, "role": self.role, "path": self.place.as_str(),
             "propagate": self.propagate, "forbid": self.forbid,
             "until_ms": self.until_ms, "reason": self.reason,
         });
         let more = more.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-        more.for_each(|(name, value)| said[name] = value.clone());
-        Edit { set: [(field(GRANT), said)].into(), ..Edit::default() }
+        more.for_each(|(name, value)| stored[name] = value.clone());
+        Edit { set: [(field(GRANT), stored)].into(), ..Edit::default() }
     }
 
     /// Returns the edit that suspends a grant until `until_ms` (milliseconds since the Unix epoch).
-    pub fn resting(touch: &Touch, until_ms: u64) -> Edit {
-        let mut said = touch.value();
-        said["until_ms"] = until_ms.into();
-        Edit { set: [(field(RESTS), said)].into(), ..Edit::default() }
+    pub fn suspend_edit(touch: &AuditStamp, until_ms: u64) -> Edit {
+        let mut stored = touch.value();
+        stored["until_ms"] = until_ms.into();
+        Edit { set: [(field(SUSPENDED), stored)].into(), ..Edit::default() }
     }
 
     /// Returns the edit that revokes a grant.
-    pub fn ending(touch: &Touch) -> Edit {
+    pub fn revoke_edit(touch: &AuditStamp) -> Edit {
         Edit { set: [(field(REMOVED), touch.value())].into(), ..Edit::default() }
     }
 }
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whom_a_grant_is_for_reads_back() {
+    fn grantee_round_trips() {
         for to in [
             Grantee::User(UserId([1; 16])),
             Grantee::Group(GroupId([2; 16])),

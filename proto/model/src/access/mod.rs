@@ -12,44 +12,48 @@
 
 mod access_map;
 mod account;
-mod anew;
 mod attempts;
 mod caller;
-mod codes;
 mod decision;
 mod events;
 mod grant;
 mod names;
 mod password;
-mod place;
 mod policy;
 mod private;
 mod record;
+mod resource_path;
+mod restore;
 mod right;
 mod role;
 #[cfg(test)]
 mod tests;
 mod ticket;
 mod token;
+mod totp;
 
-pub use access_map::{Access, OwnRole};
-pub use account::{Account, COMMENT_CHARS_MAX, Group, Groups, NESTING_MAX, Wish};
-pub use anew::Anew;
-pub use attempts::{Attempt, Attempts, TooMany};
-pub use caller::{Asker, CallHead, Caller, Forwarded, Local, Process, Proof, Rank, User};
-pub use codes::{
-    CODE_KEY_BYTES, CodeKey, Codes, RECOVERY_BYTES, RECOVERY_CODES, ShownCode, is_recovery_code,
-    recovery_code,
+pub use access_map::{Access, CustomRole};
+pub use account::{Account, AccountUpdate, COMMENT_CHARS_MAX, Group, Groups, NESTING_MAX};
+pub use attempts::{Attempt, Attempts, TooManyAttempts};
+pub use caller::{
+    AuthMethod, CallHead, Caller, Forwarded, Local, OriginalCaller, Process, Rank, User,
 };
-pub use decision::{Cause, Decision, Ground, Refusal, decide, holds_everywhere};
+pub use decision::{AllowReason, Decision, DenyReason, Refusal, decide, is_allowed_everywhere};
 pub use grant::{Grant, Grantee, REASON_CHARS_MAX};
 pub use names::{ACCESS_NAME_CHARS_MAX, BadName, Name, access_name, same_name};
-pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, Weak, check_password};
-pub use place::{Place, PlaceError};
+pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_password};
 pub use policy::{Host, Policy};
 pub use private::private_permissions;
-pub use record::{Subject, Touch};
-pub use right::{Area, Deed, NoVerb, Resource, Right, Verb};
+pub use record::{AuditStamp, Subject};
+pub use resource_path::{ResourcePath, ResourcePathError};
+pub use restore::AccessRestorePlan;
+pub use right::{Area, ParseVerbError, Resource, Right, Verb, VerbAction};
 pub use role::{BuiltIn, RoleRef, Verbs};
-pub use ticket::{Bearer, COOKIE_NAME, IDLE_MAX, LASTS_MAX, Ticket, TicketError, Times};
-pub use token::{ApiToken, SCOPES_MAX, Scope, TOKEN_PREFIX, Token, TokenError, USE_TOLD_EVERY_MS};
+pub use ticket::{Bearer, COOKIE_NAME, IDLE_MAX, SESSION_LIFETIME_MAX, Ticket, TicketError, Times};
+pub use token::{
+    ApiToken, LAST_USED_INTERVAL_MS, SCOPES_MAX, Scope, TOKEN_PREFIX, Token, TokenError,
+};
+pub use totp::{
+    RECOVERY_BYTES, RECOVERY_CODES, TOTP_KEY_BYTES, TotpKey, TotpState, VerifiedCode,
+    is_recovery_code, recovery_code,
+};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use peerage_crdt::composed;
+use peerage_crdt::to_nfc;
 use peerage_types::time::Hlc;
 
 /// Maximum length of a name, in characters.
@@ -30,7 +30,7 @@ pub struct BadName(pub String);
 /// # Errors
 /// [`BadName`].
 pub fn access_name(text: &str) -> Result<String, BadName> {
-    let name = composed(text);
+    let name = to_nfc(text);
     let fits = name.chars().count() <= ACCESS_NAME_CHARS_MAX
         && name.chars().next().is_some_and(char::is_alphanumeric)
         && name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c))
@@ -40,12 +40,12 @@ pub fn access_name(text: &str) -> Result<String, BadName> {
 
 /// Compares two names, ignoring case and Unicode normalization.
 pub fn same_name(one: &str, other: &str) -> bool {
-    folded(one) == folded(other)
+    fold_name(one) == fold_name(other)
 }
 
 /// Returns the form in which names are compared: NFC, lowercase.
-pub(super) fn folded(name: &str) -> String {
-    composed(name).to_lowercase()
+pub(super) fn fold_name(name: &str) -> String {
+    to_nfc(name).to_lowercase()
 }
 
 /// An assigned name and its display form.
@@ -74,16 +74,18 @@ pub(super) trait Named: Clone {
 }
 
 /// Gives each name to the entry that took it first, and a suffix to the others.
-pub(super) fn settle<I: Copy + Ord + Display, T: Named>(all: &mut BTreeMap<I, Arc<T>>) {
+pub(super) fn resolve_name_conflicts<I: Copy + Ord + Display, T: Named>(
+    all: &mut BTreeMap<I, Arc<T>>,
+) {
     let mut holders: BTreeMap<String, (Hlc, I)> = BTreeMap::new();
     for (id, one) in all.iter().filter(|(_, one)| one.is_there()) {
         let claim = (one.name().since, *id);
-        let holder = holders.entry(folded(&one.name().given)).or_insert(claim);
+        let holder = holders.entry(fold_name(&one.name().given)).or_insert(claim);
         *holder = (*holder).min(claim);
     }
     for (id, one) in all {
         let given = &one.name().given;
-        let holder = holders.get(&folded(given)).filter(|_| one.is_there());
+        let holder = holders.get(&fold_name(given)).filter(|_| one.is_there());
         let shown = match holder {
             // Valid names never contain '~', so this one cannot collide.
             Some((_, holder)) if holder != id => format!("{given}~{:.8}", id.to_string()),
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_letters_of_any_script_and_no_sign_that_means_something() {
+    fn names_allow_any_script_but_no_special_characters() {
         for good in ["alice", "alice@example.org", "王小明", "ci-1", "José"] {
             assert!(access_name(good).is_ok(), "{good}");
         }

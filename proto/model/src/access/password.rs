@@ -5,7 +5,7 @@
 //! compromised. Predictable passwords are detected by their parts: common words, related names,
 //! numbers and keyboard runs.
 
-use peerage_crdt::composed;
+use peerage_crdt::to_nfc;
 
 /// Minimum password length, in characters.
 pub const PASSWORD_CHARS_MIN: usize = 15;
@@ -14,10 +14,10 @@ pub const PASSWORD_CHARS_MIN: usize = 15;
 pub const PASSWORD_CHARS_MAX: usize = 512;
 
 /// Minimum number of letters that must remain after removing the predictable parts.
-const LEFT_MIN: usize = 8;
+const UNPREDICTABLE_CHARS_MIN: usize = 8;
 
 /// Commonly guessed words, in lowercase.
-const GUESSED: [&str; 88] = [
+const COMMON_WORDS: [&str; 88] = [
     "abc",
     "access",
     "admin",
@@ -117,7 +117,7 @@ const RUN_MIN: usize = 3;
 
 /// Why a password is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Weak {
+pub enum PasswordError {
     /// It has too few characters.
     #[error(
         "the password has {0} characters, and at least {PASSWORD_CHARS_MIN} are needed: use a few \
@@ -139,34 +139,43 @@ pub enum Weak {
 /// and the cluster's.
 ///
 /// # Errors
-/// [`Weak`].
-pub fn check_password(password: &str, names: &[&str]) -> Result<(), Weak> {
+/// [`PasswordError`].
+pub fn check_password(password: &str, names: &[&str]) -> Result<(), PasswordError> {
     let length = password.chars().count();
     if length < PASSWORD_CHARS_MIN {
-        return Err(Weak::Short(length));
+        return Err(PasswordError::Short(length));
     }
     if length > PASSWORD_CHARS_MAX {
-        return Err(Weak::Long(length));
+        return Err(PasswordError::Long(length));
     }
-    let text: Vec<char> = composed(password).to_lowercase().chars().map(plain).collect();
+    let text: Vec<char> = to_nfc(password).to_lowercase().chars().map(undo_leetspeak).collect();
     let names: Vec<Vec<char>> = names
         .iter()
         .flat_map(|name| name.split(|c: char| !c.is_alphanumeric()))
         .filter(|name| name.chars().count() >= RUN_MIN)
-        .map(|name| name.to_lowercase().chars().map(plain).collect())
+        .map(|name| name.to_lowercase().chars().map(undo_leetspeak).collect())
         .collect();
-    if left(&text, &names) < LEFT_MIN { Err(Weak::Guessed) } else { Ok(()) }
+    if count_unpredictable(&text, &names) < UNPREDICTABLE_CHARS_MIN {
+        Err(PasswordError::Guessed)
+    } else {
+        Ok(())
+    }
 }
 
 /// Counts the letters that remain after greedily removing predictable parts, left to right.
-fn left(text: &[char], names: &[Vec<char>]) -> usize {
+fn count_unpredictable(text: &[char], names: &[Vec<char>]) -> usize {
     let (mut at, mut left) = (0, 0);
     while at < text.len() {
         let rest = &text[at..];
-        let words = GUESSED.iter().filter(|word| begins(rest, word.chars())).map(|word| word.len());
-        let names =
-            names.iter().filter(|name| begins(rest, name.iter().copied())).map(|name| name.len());
-        match words.chain(names).chain([run(rest)]).max().unwrap_or(0) {
+        let words = COMMON_WORDS
+            .iter()
+            .filter(|word| starts_with_word(rest, word.chars()))
+            .map(|word| word.len());
+        let names = names
+            .iter()
+            .filter(|name| starts_with_word(rest, name.iter().copied()))
+            .map(|name| name.len());
+        match words.chain(names).chain([leading_run_len(rest)]).max().unwrap_or(0) {
             0 => {
                 left += usize::from(rest[0].is_alphabetic());
                 at += 1;
@@ -177,13 +186,13 @@ fn left(text: &[char], names: &[Vec<char>]) -> usize {
     left
 }
 
-fn begins(text: &[char], word: impl Iterator<Item = char>) -> bool {
+fn starts_with_word(text: &[char], word: impl Iterator<Item = char>) -> bool {
     let mut text = text.iter();
     word.into_iter().all(|c| text.next() == Some(&c))
 }
 
 /// Returns the length of the leading repetition or sequence, or 0 if it is too short.
-fn run(text: &[char]) -> usize {
+fn leading_run_len(text: &[char]) -> usize {
     let same = text.iter().take_while(|c| **c == text[0]).count();
     let along = |row: &str| {
         let row: Vec<char> = row.chars().collect();
@@ -200,7 +209,7 @@ fn run(text: &[char]) -> usize {
 }
 
 /// Undoes common character substitutions, so that `p4$$w0rd` becomes `password`.
-fn plain(c: char) -> char {
+fn undo_leetspeak(c: char) -> char {
     match c {
         '0' => 'o',
         '1' | '!' => 'i',
@@ -217,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_guessed_first_is_refused_however_long() {
+    fn predictable_passwords_are_rejected_at_any_length() {
         for weak in [
             "passwordpassword",
             "P4$$w0rd-P4$$w0rd",
@@ -229,12 +238,16 @@ mod tests {
             "111111111111111111",
             "letmein letmein",
         ] {
-            assert_eq!(check_password(weak, &["alice", "north"]), Err(Weak::Guessed), "{weak}");
+            assert_eq!(
+                check_password(weak, &["alice", "north"]),
+                Err(PasswordError::Guessed),
+                "{weak}"
+            );
         }
     }
 
     #[test]
-    fn a_few_words_that_do_not_belong_together_are_taken() {
+    fn passphrases_are_accepted() {
         for good in [
             "violet tram under cheese",
             "gKq8vT2mXw9RbN4z",
@@ -243,7 +256,7 @@ mod tests {
         ] {
             assert_eq!(check_password(good, &["alice", "north"]), Ok(()), "{good}");
         }
-        assert_eq!(check_password("short tram", &[]), Err(Weak::Short(10)));
-        assert_eq!(check_password(&"tram ".repeat(103), &[]), Err(Weak::Long(515)));
+        assert_eq!(check_password("short tram", &[]), Err(PasswordError::Short(10)));
+        assert_eq!(check_password(&"tram ".repeat(103), &[]), Err(PasswordError::Long(515)));
     }
 }

@@ -6,7 +6,7 @@ use peerage_cluster::roster::Roster;
 use peerage_types::id::NodeId;
 
 use super::access_map::Access;
-use super::caller::{Asker, Caller, Local, Process, Rank};
+use super::caller::{Caller, Local, OriginalCaller, Process, Rank};
 
 /// The input to [`decide`](super::decide). The agent builds a new one whenever a part changes.
 #[derive(Debug, Clone, PartialEq)]
@@ -58,13 +58,13 @@ impl Host {
 impl Policy {
     /// Returns the identity to send when forwarding the call, or `None` if it was already
     /// forwarded.
-    pub fn asker(&self, caller: &Caller) -> Option<Asker> {
+    pub fn identity_to_forward(&self, caller: &Caller) -> Option<OriginalCaller> {
         match caller {
             Caller::Process(process) => {
                 let rank = self.host.rank(process);
-                Some(Asker::Local(Local { name: process.to_string(), rank }))
+                Some(OriginalCaller::Local(Local { name: process.to_string(), rank }))
             }
-            Caller::User(user) => Some(Asker::User(user.clone())),
+            Caller::User(user) => Some(OriginalCaller::User(user.clone())),
             Caller::Forwarded(_) => None,
         }
     }

@@ -17,7 +17,7 @@ pub(super) const ROOT: &str = "@access/";
 /// Path of the record of revoked sessions.
 const ENDED: &str = "@access/ended";
 
-/// The key, in the value of a [`Touch`], of the node on which the request was made.
+/// The key, in the value of a [`AuditStamp`], of the node on which the request was made.
 pub(super) const MADE_ON: &str = "by";
 
 /// The entity that an RBAC record describes.
@@ -72,12 +72,12 @@ impl Subject {
 /// The fields of an RBAC record, including conflicting values.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Record {
-    fields: BTreeMap<String, Said>,
+    fields: BTreeMap<String, ConcurrentValues>,
 }
 
 /// The concurrent values of one field.
 #[derive(Debug, Clone)]
-struct Said {
+struct ConcurrentValues {
     /// The values, winner first. `None` is a deletion.
     values: Vec<Option<Value>>,
     /// When the winning value was written.
@@ -89,23 +89,23 @@ impl Record {
     pub(super) fn of(document: &Document) -> Option<Self> {
         let mut fields = BTreeMap::new();
         for (field, value, change) in document.fields() {
-            let said = Said { values: vec![Some(value.clone())], at: change.at };
-            fields.insert(field.to_string(), said);
+            let entry = ConcurrentValues { values: vec![Some(value.clone())], at: change.at };
+            fields.insert(field.to_string(), entry);
         }
         for conflict in document.conflicts() {
             let sides = std::iter::once(&conflict.winner).chain(&conflict.losers);
             let values = sides.map(|side| side.value.clone()).collect();
             let at = conflict.winner.change.at;
-            fields.insert(conflict.field.to_string(), Said { values, at });
+            fields.insert(conflict.field.to_string(), ConcurrentValues { values, at });
         }
         (!fields.is_empty()).then_some(Self { fields })
     }
 
     /// Returns the record as it would be after `edit` is written at time `at`.
-    pub(super) fn edited(mut self, edit: &Edit, at: Hlc) -> Self {
+    pub(super) fn with_edit(mut self, edit: &Edit, at: Hlc) -> Self {
         for (field, value) in &edit.set {
-            let said = Said { values: vec![Some(value.clone())], at };
-            self.fields.insert(field.to_string(), said);
+            let entry = ConcurrentValues { values: vec![Some(value.clone())], at };
+            self.fields.insert(field.to_string(), entry);
         }
         edit.unset.iter().for_each(|field| drop(self.fields.remove(field.as_str())));
         self
@@ -117,8 +117,8 @@ impl Record {
     }
 
     /// Returns when the winning value was written.
-    pub(super) fn since(&self, field: &str) -> Hlc {
-        self.fields.get(field).map_or(Hlc::ZERO, |said| said.at)
+    pub(super) fn written_at(&self, field: &str) -> Hlc {
+        self.fields.get(field).map_or(Hlc::ZERO, |entry| entry.at)
     }
 
     /// Returns the winning value as a string.
@@ -127,7 +127,7 @@ impl Record {
     }
 
     /// Returns the string, if all concurrent writes agree on it.
-    pub(super) fn agreed(&self, field: &str) -> Option<String> {
+    pub(super) fn agreed_text(&self, field: &str) -> Option<String> {
         self.agreed_value(field)?.as_str().map(str::to_owned)
     }
 
@@ -145,18 +145,18 @@ impl Record {
         prefix: &'static str,
     ) -> impl Iterator<Item = (String, BTreeSet<String>)> {
         let fields = self.fields.iter().filter(move |(field, _)| field.starts_with(prefix));
-        fields.map(|(field, said)| {
+        fields.map(|(field, entry)| {
             let text = |value: &Option<Value>| match value {
                 Some(value) => value.as_str().map(str::to_owned),
                 None => Some(String::new()),
             };
-            (field.clone(), said.values.iter().filter_map(text).collect())
+            (field.clone(), entry.values.iter().filter_map(text).collect())
         })
     }
 
     /// Returns all concurrent strings, sorted and joined with `+`.
-    pub(super) fn joined(&self, field: &str) -> String {
-        let values = self.fields.get(field).map_or(&[][..], |said| &said.values);
+    pub(super) fn joined_text(&self, field: &str) -> String {
+        let values = self.fields.get(field).map_or(&[][..], |entry| &entry.values);
         let mut texts: Vec<&str> = values.iter().flatten().filter_map(Value::as_str).collect();
         texts.sort_unstable();
         texts.join("+")
@@ -171,7 +171,7 @@ impl Record {
     /// Returns the number under the key `name` in each concurrent value, or `None` for one that is
     /// unreadable.
     pub(super) fn numbers(&self, field: &str, name: &str) -> impl Iterator<Item = Option<u64>> {
-        let values = self.fields.get(field).into_iter().flat_map(|said| &said.values).flatten();
+        let values = self.fields.get(field).into_iter().flat_map(|entry| &entry.values).flatten();
         values.map(move |value| value.get(name).and_then(Value::as_u64))
     }
 
@@ -182,23 +182,23 @@ impl Record {
     }
 
     /// Whether any concurrent write sets the field.
-    pub(super) fn maybe(&self, field: &str) -> bool {
-        self.fields.get(field).is_some_and(|said| said.values.iter().any(Option::is_some))
+    pub(super) fn is_set_by_any(&self, field: &str) -> bool {
+        self.fields.get(field).is_some_and(|entry| entry.values.iter().any(Option::is_some))
     }
 
     /// Returns the elements of the list stored in fields that start with `prefix`, each with
     /// whether all concurrent writes include it.
     pub(super) fn elements(&self, prefix: &str) -> impl Iterator<Item = (&str, bool)> {
-        self.fields.iter().filter_map(move |(field, said)| {
+        self.fields.iter().filter_map(move |(field, entry)| {
             let element = field.strip_prefix(prefix)?;
-            let maybe = said.values.iter().any(Option::is_some);
-            maybe.then(|| (element, said.values.iter().all(Option::is_some)))
+            let maybe = entry.values.iter().any(Option::is_some);
+            maybe.then(|| (element, entry.values.iter().all(Option::is_some)))
         })
     }
 
     /// Returns those of `names` that the record has.
-    pub(super) fn those_of(&self, names: &[&str]) -> impl Iterator<Item = Field> {
-        names.iter().filter(|name| self.maybe(name)).map(|name| field(name))
+    pub(super) fn existing_fields(&self, names: &[&str]) -> impl Iterator<Item = Field> {
+        names.iter().filter(|name| self.is_set_by_any(name)).map(|name| field(name))
     }
 }
 
@@ -209,7 +209,7 @@ pub(super) fn field(name: &str) -> Field {
 
 /// Who created or revoked a record, on which node and when.
 #[derive(Debug, Clone)]
-pub struct Touch {
+pub struct AuditStamp {
     /// The node on which the request was made.
     pub by: NodeId,
     /// The requester.
@@ -218,9 +218,9 @@ pub struct Touch {
     pub at_ms: u64,
 }
 
-impl Touch {
+impl AuditStamp {
     /// Adds this stamp to the edit that creates a record.
-    pub fn adding(&self, mut edit: Edit) -> Edit {
+    pub fn stamp_creation(&self, mut edit: Edit) -> Edit {
         edit.set.insert(field("added"), self.value());
         edit
     }

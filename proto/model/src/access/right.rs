@@ -28,7 +28,7 @@ pub enum Area {
 
 impl Area {
     /// Returns the name that prefixes this area's verbs.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::DataCenter => "dc",
             Self::Node => "node",
@@ -45,7 +45,7 @@ impl Area {
 
 /// The action part of a verb.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deed {
+pub enum VerbAction {
     /// Read access.
     Audit,
     /// Write access.
@@ -58,8 +58,8 @@ pub enum Deed {
     Keys,
 }
 
-impl Deed {
-    const fn word(self) -> &'static str {
+impl VerbAction {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Audit => "audit",
             Self::Modify => "modify",
@@ -76,23 +76,23 @@ pub struct Verb {
     /// The subsystem.
     pub area: Area,
     /// The action.
-    pub deed: Deed,
+    pub deed: VerbAction,
 }
 
 /// An unknown verb name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no privilege {0:?}; there are: {all}", all = Verb::ALL.map(|verb| verb.to_string()).join(", "))]
-pub struct NoVerb(pub String);
+pub struct ParseVerbError(pub String);
 
 impl Verb {
     /// Inviting nodes to the cluster.
-    pub const INVITE: Self = Self { area: Area::Member, deed: Deed::Invite };
+    pub const INVITE: Self = Self { area: Area::Member, deed: VerbAction::Invite };
 
     /// Starting and stopping guests.
-    pub const POWER: Self = Self { area: Area::Guest, deed: Deed::Power };
+    pub const POWER: Self = Self { area: Area::Guest, deed: VerbAction::Power };
 
     /// Managing a user's credentials.
-    pub const KEYS: Self = Self { area: Area::Access, deed: Deed::Keys };
+    pub const KEYS: Self = Self { area: Area::Access, deed: VerbAction::Keys };
 
     /// All verbs.
     pub const ALL: [Self; 18] = [
@@ -118,12 +118,12 @@ impl Verb {
 
     /// Returns the verb for reading an area.
     pub const fn audit(area: Area) -> Self {
-        Self { area, deed: Deed::Audit }
+        Self { area, deed: VerbAction::Audit }
     }
 
     /// Returns the verb for modifying an area.
     pub const fn modify(area: Area) -> Self {
-        Self { area, deed: Deed::Modify }
+        Self { area, deed: VerbAction::Modify }
     }
 
     /// Returns the right to use this verb on a resource.
@@ -133,17 +133,17 @@ impl Verb {
 }
 
 impl FromStr for Verb {
-    type Err = NoVerb;
+    type Err = ParseVerbError;
 
-    fn from_str(text: &str) -> Result<Self, NoVerb> {
+    fn from_str(text: &str) -> Result<Self, ParseVerbError> {
         let named = Self::ALL.into_iter().find(|verb| verb.to_string().eq_ignore_ascii_case(text));
-        named.ok_or_else(|| NoVerb(text.chars().take(80).collect()))
+        named.ok_or_else(|| ParseVerbError(text.chars().take(80).collect()))
     }
 }
 
 impl fmt::Display for Verb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.area.word(), self.deed.word())
+        write!(f, "{}.{}", self.area.as_str(), self.deed.as_str())
     }
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use peerage_types::id::RoleId;
 use serde::{Deserialize, Serialize};
 
-use super::right::{Area, Deed, Verb};
+use super::right::{Area, Verb, VerbAction};
 
 /// A set of verbs.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -115,9 +115,9 @@ impl BuiltIn {
             Self::Inviter => *verb == Verb::INVITE || *verb == Verb::audit(Area::Member),
             Self::GuestOperator => verb.area == Area::Guest,
             Self::SettingsEditor => verb.area == Area::Settings,
-            Self::Auditor => verb.deed == Deed::Audit && verb.area != Area::Secrets,
+            Self::Auditor => verb.deed == VerbAction::Audit && verb.area != Area::Secrets,
             Self::Operator => {
-                let is_access = verb.area == Area::Access && verb.deed != Deed::Audit;
+                let is_access = verb.area == Area::Access && verb.deed != VerbAction::Audit;
                 !is_access && verb.area != Area::Secrets
             }
             Self::Administrator => true,
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_built_in_roles_stand_in_the_order_of_their_size_and_have_what_they_are_for() {
+    fn built_in_roles_are_sorted_and_have_expected_verbs() {
         let sizes = BuiltIn::ALL.map(|role| role.verbs().count());
         assert!(sizes.is_sorted(), "{sizes:?}");
         assert_eq!(BuiltIn::Administrator.verbs(), Verbs::ALL);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_named_by_its_name_or_its_id() {
+    fn role_reference_round_trips() {
         for role in [RoleRef::BuiltIn(BuiltIn::Operator), RoleRef::Own(RoleId([7; 16]))] {
             assert_eq!(role.to_string().parse::<RoleRef>().unwrap(), role);
         }

@@ -18,15 +18,15 @@ use super::*;
 
 const PEERAGE: u32 = 990;
 const NOW_MS: u64 = 1_800_000_000_000;
-const LOOK: Right<'static> = Verb::audit(Area::Settings).on(Resource::Setting("storage/nas1"));
+const READ: Right<'static> = Verb::audit(Area::Settings).on(Resource::Setting("storage/nas1"));
 const WRITE: Right<'static> = Verb::modify(Area::Settings).on(Resource::Setting("storage/nas1"));
 const ALICE: UserId = UserId([0xa1; 16]);
 const OPS: GroupId = GroupId([0xb1; 16]);
 
 #[test]
-fn everyone_on_the_host_looks_and_the_group_writes() {
+fn local_users_read_and_the_group_writes_by_default() {
     let policy = policy(&side(1));
-    assert!(decide(&policy, &process(1000, 1000, &[]), LOOK).allows());
+    assert!(decide(&policy, &process(1000, 1000, &[]), READ).allows());
     assert!(!decide(&policy, &process(1000, 1000, &[]), WRITE).allows());
     let listed = Host { members: vec!["bob".into(), "alice".into()], ..(*policy.host).clone() };
     let listed = Policy { host: Arc::new(listed), ..policy.clone() };
@@ -43,10 +43,10 @@ fn everyone_on_the_host_looks_and_the_group_writes() {
 }
 
 #[test]
-fn root_and_the_agents_own_user_may_do_all_whatever_is_forbidden() {
+fn root_and_agent_user_bypass_deny_rules() {
     let mut side = side(1);
     for rank in Rank::ALL {
-        side.grant(&Grant { forbid: true, ..everything(Grantee::Local(rank, None)) });
+        side.grant(&Grant { forbid: true, ..admin_grant(Grantee::Local(rank, None)) });
     }
     let policy = policy(&side);
     for (uid, reason) in [(0, "root may do everything"), (991, "the user that the agent runs as")] {
@@ -54,13 +54,13 @@ fn root_and_the_agents_own_user_may_do_all_whatever_is_forbidden() {
         let decision = decide(&policy, &caller, WRITE);
         assert!(decision.allows() && decision.to_string().starts_with(reason), "{decision}");
     }
-    assert!(!decide(&policy, &process(1000, PEERAGE, &[]), LOOK).allows());
+    assert!(!decide(&policy, &process(1000, PEERAGE, &[]), READ).allows());
 }
 
 #[test]
-fn a_refusal_says_what_is_missing_and_what_would_help() {
+fn denial_names_the_missing_right_and_a_fix() {
     let mut side = side(1);
-    side.user(ALICE, "alice");
+    side.add_user(ALICE, "alice");
     let policy = policy(&side);
     let refusal = |caller: &Caller| match decide(&policy, caller, WRITE) {
         Decision::Refused(refusal) => (refusal.to_string(), refusal.hint()),
@@ -76,13 +76,13 @@ fn a_refusal_says_what_is_missing_and_what_would_help() {
     let command = "`peerage grant add --to user:alice --role SettingsEditor --path \
                    /settings/storage/nas1`";
     assert!(hint.starts_with("root of any node can") && hint.ends_with(command), "{hint}");
-    let nameless = Process { user: None, ..of_host(1000, 1000, &[]) };
+    let nameless = Process { user: None, ..local_process(1000, 1000, &[]) };
     let (words, hint) = refusal(&Caller::Process(nameless));
     assert!(words.starts_with("you (uid 1000) may not") && !hint.contains("usermod"), "{hint}");
 }
 
 #[test]
-fn where_the_group_is_missing_nobody_is_in_it() {
+fn missing_host_group_has_no_members() {
     let policy = policy(&side(1));
     let host = Host { group_id: None, members: vec!["alice".into()], ..(*policy.host).clone() };
     let (policy, caller) = (Policy { host: Arc::new(host), ..policy }, process(1000, 1000, &[0]));
@@ -92,35 +92,35 @@ fn where_the_group_is_missing_nobody_is_in_it() {
 
 /// A cluster restored from a backup has a different first node and no other members.
 #[test]
-fn written_anew_everybody_has_the_rights_that_were_decided_and_a_default_stays_off() {
+fn restore_keeps_rights_and_disabled_defaults() {
     let mut old = side(1);
-    old.member(1, "pve-1");
-    old.member(7, "pve-7");
-    old.user(ALICE, "alice");
-    old.group(OPS, "ops");
-    old.change(ALICE, &Wish { enters: vec![OPS], ..Wish::default() });
+    old.add_member(1, "pve-1");
+    old.add_member(7, "pve-7");
+    old.add_user(ALICE, "alice");
+    old.add_group(OPS, "ops");
+    old.update_user(ALICE, &AccountUpdate { enters: vec![OPS], ..AccountUpdate::default() });
     let role = |role| RoleRef::BuiltIn(role);
-    let storage = old.place("/settings/storage");
+    let storage = old.resource_path("/settings/storage");
     old.grant(&Grant::new(Grantee::Group(OPS), role(BuiltIn::SettingsEditor), storage));
-    let own = old.place(&format!("/nodes/{}", old.id()));
+    let own = old.resource_path(&format!("/nodes/{}", old.id()));
     old.grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), own));
-    let on_gone = old.place("/nodes/pve-7");
+    let on_gone = old.resource_path("/nodes/pve-7");
     old.grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), on_gone));
     let all = Grantee::Local(Rank::Group, None);
     // This grant's role was removed, which revoked the grant.
     let of_old = RoleRef::Own(RoleId([5; 16]));
-    let default = old.grant(&Grant::new(all, of_old, Place::root()));
-    old.write(Subject::Grant(default).path(), Grant::ending(&touch()));
+    let default = old.grant(&Grant::new(all, of_old, ResourcePath::root()));
+    old.write(Subject::Grant(default).path(), Grant::revoke_edit(&audit_stamp()));
     let mut new = side_of(2, 2);
-    new.member(2, "pve-2");
+    new.add_member(2, "pve-2");
     let (was, is) = (old.id(), new.id());
 
     let takes_place = |node: &NodeId| (*node == was).then_some(is);
     let roster = Roster::of(&old.replica);
-    let anew = Access::of(&old.replica).anew(&roster, takes_place, &touch());
-    anew.edits.into_iter().for_each(|(path, edit)| new.write(path, edit));
+    let plan = Access::of(&old.replica).plan_restore(&roster, takes_place, &audit_stamp());
+    plan.edits.into_iter().for_each(|(path, edit)| new.write(path, edit));
 
-    assert_eq!(anew.left_out, ["the grant of Operator to user:alice on /nodes/pve-7"]);
+    assert_eq!(plan.left_out, ["the grant of Operator to user:alice on /nodes/pve-7"]);
     let policy = policy(&new);
     assert!(decide(&policy, &user(ALICE), WRITE).allows());
     let own = is.to_string();
@@ -130,24 +130,27 @@ fn written_anew_everybody_has_the_rights_that_were_decided_and_a_default_stays_o
 }
 
 #[test]
-fn another_name_of_a_node_or_of_a_user_changes_no_right() {
+fn renaming_a_node_or_user_keeps_rights() {
     let mut side = side(1);
-    let node = side.member(7, "pve-7");
-    side.user(ALICE, "alice");
-    let place = side.place("/nodes/pve-7");
+    let node = side.add_member(7, "pve-7");
+    side.add_user(ALICE, "alice");
+    let place = side.resource_path("/nodes/pve-7");
     side.grant(&Grant::new(Grantee::User(ALICE), RoleRef::BuiltIn(BuiltIn::Operator), place));
     let may = |side: &Side, name: &str| {
         let policy = policy(side);
         decide(&policy, &user(ALICE), Verb::modify(Area::Node).on(Resource::Node(name))).allows()
     };
     assert!(may(&side, "pve-7") && !may(&side, "pve-1"));
-    side.write(member_path(&node), Roster::renaming(&"web".parse().unwrap()));
-    side.change(ALICE, &Wish { name: Some("alicia".into()), ..Wish::default() });
+    side.write(member_path(&node), Roster::rename_edit(&"web".parse().unwrap()));
+    side.update_user(
+        ALICE,
+        &AccountUpdate { name: Some("alicia".into()), ..AccountUpdate::default() },
+    );
     assert!(may(&side, "web") && may(&side, &node.to_string()) && !may(&side, "pve-7"));
     let access = Access::of(&side.replica);
     let shown: Vec<_> = access
         .grants()
-        .map(|g| access.name_of_place(&g.place, &Roster::of(&side.replica)))
+        .map(|g| access.format_resource_path(&g.place, &Roster::of(&side.replica)))
         .collect();
     assert_eq!(shown, ["/nodes/web"]);
 }
@@ -155,15 +158,15 @@ fn another_name_of_a_node_or_of_a_user_changes_no_right() {
 /// A stolen token could otherwise give permanent administrator access: through another token, a new
 /// user, or root on an invited host.
 #[test]
-fn a_token_for_all_that_its_user_may_leads_to_no_further_rights() {
+fn full_scope_token_cannot_escalate() {
     let mut side = side(1);
-    side.user(ALICE, "alice");
-    side.grant(&everything(Grantee::User(ALICE)));
+    side.add_user(ALICE, "alice");
+    side.grant(&admin_grant(Grantee::User(ALICE)));
     let token = ApiToken::new(TokenId([3; 16]), [0; 24]);
-    let edit = Token::making("t", ALICE, &token, &[Scope::All], None, &touch());
+    let edit = Token::create_edit("t", ALICE, &token, &[Scope::All], None, &audit_stamp());
     side.write(Subject::Token(token.id).path(), edit);
     let policy = policy(&side);
-    let by = Proof::Token(token.id);
+    let by = AuthMethod::Token(token.id);
     let caller = Caller::User(User { id: ALICE, name: "alice".into(), by });
     let may = |verb: Verb| decide(&policy, &caller, verb.on(Resource::Root)).allows();
     assert!(may(Verb::modify(Area::Settings)) && may(Verb::audit(Area::Access)));
@@ -171,18 +174,25 @@ fn a_token_for_all_that_its_user_may_leads_to_no_further_rights() {
 }
 
 #[test]
-fn what_was_decided_of_a_node_holds_for_the_host_that_takes_its_place() {
+fn node_rules_transfer_to_its_replacement() {
     let mut side = side(1);
-    let (old, new) = (side.member(7, "pve-7"), side.member(8, "pve-8"));
-    side.user(ALICE, "alice");
-    side.grant(&everything(Grantee::User(ALICE)));
-    let place = side.place("/nodes/pve-7");
-    side.grant(&Grant { place: place.clone(), forbid: true, ..everything(Grantee::User(ALICE)) });
+    let (old, new) = (side.add_member(7, "pve-7"), side.add_member(8, "pve-8"));
+    side.add_user(ALICE, "alice");
+    side.grant(&admin_grant(Grantee::User(ALICE)));
+    let place = side.resource_path("/nodes/pve-7");
+    side.grant(&Grant { place: place.clone(), forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     let token = ApiToken::new(TokenId([3; 16]), [0; 24]);
     let scope = [Scope::Role(RoleRef::BuiltIn(BuiltIn::Operator), place)];
-    let edit = Token::making("t", ALICE, &token, &scope, None, &Touch { by: old, ..touch() });
+    let edit = Token::create_edit(
+        "t",
+        ALICE,
+        &token,
+        &scope,
+        None,
+        &AuditStamp { by: old, ..audit_stamp() },
+    );
     side.write(Subject::Token(token.id).path(), edit);
-    let edits = Access::handing_over(&side.replica, old, new);
+    let edits = Access::replace_node_edits(&side.replica, old, new);
     assert_eq!(edits.len(), 2);
     edits.into_iter().for_each(|(path, edit)| side.write(path, edit));
     let policy = policy(&side);
@@ -200,8 +210,7 @@ fn what_was_decided_of_a_node_holds_for_the_host_that_takes_its_place() {
 }
 
 #[test]
-fn a_grant_to_users_of_a_host_takes_the_place_of_what_holds_by_default_and_its_end_gives_nothing_back()
- {
+fn root_grant_permanently_replaces_the_default() {
     let mut side = side(1);
     let others = Grantee::Local(Rank::Others, None);
     let looks = |place| Grant::new(others, RoleRef::BuiltIn(BuiltIn::Auditor), place);
@@ -210,27 +219,27 @@ fn a_grant_to_users_of_a_host_takes_the_place_of_what_holds_by_default_and_its_e
         let policy = policy(side);
         decide(&policy, &caller, Verb::audit(Area::Settings).on(Resource::Setting(path))).allows()
     };
-    let part = side.grant(&looks(side.place("/settings/storage")));
-    side.write(Subject::Grant(part).path(), Grant::ending(&touch()));
+    let part = side.grant(&looks(side.resource_path("/settings/storage")));
+    side.write(Subject::Grant(part).path(), Grant::revoke_edit(&audit_stamp()));
     assert!(sees(&side, "dns"), "who may grant on a part takes nothing away elsewhere");
-    let all = side.grant(&looks(Place::root()));
-    side.write(Subject::Grant(all).path(), Grant::ending(&touch()));
+    let all = side.grant(&looks(ResourcePath::root()));
+    side.write(Subject::Grant(all).path(), Grant::revoke_edit(&audit_stamp()));
     assert!(!sees(&side, "storage/nas1") && !sees(&side, "dns"));
-    side.grant(&looks(side.place("/settings/storage")));
+    side.grant(&looks(side.resource_path("/settings/storage")));
     assert!(sees(&side, "storage/nas1") && !sees(&side, "dns"));
 }
 
 #[test]
-fn what_ends_by_itself_holds_until_then() {
+fn grants_and_accounts_are_valid_until_expiry() {
     let mut side = side(1);
-    side.user(ALICE, "alice");
-    side.grant(&Grant { until_ms: Some(NOW_MS + 1000), ..everything(Grantee::User(ALICE)) });
+    side.add_user(ALICE, "alice");
+    side.grant(&Grant { until_ms: Some(NOW_MS + 1000), ..admin_grant(Grantee::User(ALICE)) });
     let policy = policy(&side);
     let at = |now_ms| Policy { now_ms, ..policy.clone() };
     assert!(decide(&at(NOW_MS + 999), &user(ALICE), WRITE).allows());
     assert!(!decide(&at(NOW_MS + 1000), &user(ALICE), WRITE).allows());
-    let wish = Wish { expires_ms: Some(Some(NOW_MS + 500)), ..Wish::default() };
-    side.change(ALICE, &wish);
+    let update = AccountUpdate { expires_ms: Some(Some(NOW_MS + 500)), ..AccountUpdate::default() };
+    side.update_user(ALICE, &update);
     let policy = Policy { now_ms: NOW_MS + 500, ..self::policy(&side) };
     let (alice, own) = (user(ALICE), Verb::KEYS.on(Resource::Own));
     let decision = decide(&policy, &alice, own);
@@ -238,99 +247,104 @@ fn what_ends_by_itself_holds_until_then() {
 }
 
 #[test]
-fn a_grant_that_rests_counts_for_nothing_until_then_and_then_as_before() {
+fn suspended_grant_resumes_afterwards() {
     let mut side = side(1);
-    side.user(ALICE, "alice");
-    let id = side.grant(&everything(Grantee::User(ALICE)));
-    side.write(Subject::Grant(id).path(), Grant::resting(&touch(), NOW_MS + 1000));
-    let forbid = Grant { forbid: true, ..everything(Grantee::Local(Rank::Others, None)) };
+    side.add_user(ALICE, "alice");
+    let id = side.grant(&admin_grant(Grantee::User(ALICE)));
+    side.write(Subject::Grant(id).path(), Grant::suspend_edit(&audit_stamp(), NOW_MS + 1000));
+    let forbid = Grant { forbid: true, ..admin_grant(Grantee::Local(Rank::Others, None)) };
     let forbid = side.grant(&forbid);
-    side.write(Subject::Grant(forbid).path(), Grant::resting(&touch(), NOW_MS + 1000));
+    side.write(Subject::Grant(forbid).path(), Grant::suspend_edit(&audit_stamp(), NOW_MS + 1000));
     let policy = policy(&side);
     let at = |now_ms| Policy { now_ms, ..policy.clone() };
     let others = process(1000, 1000, &[]);
     for (now_ms, alice, other) in [(NOW_MS + 999, false, true), (NOW_MS + 1000, true, false)] {
         assert_eq!(decide(&at(now_ms), &user(ALICE), WRITE).allows(), alice, "{now_ms}");
-        assert_eq!(decide(&at(now_ms), &others, LOOK).allows(), other, "{now_ms}");
+        assert_eq!(decide(&at(now_ms), &others, READ).allows(), other, "{now_ms}");
     }
-    side.write(Subject::Grant(id).path(), Grant::ending(&touch()));
+    side.write(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
     let policy = Policy { now_ms: NOW_MS + 9999, ..self::policy(&side) };
     assert!(!decide(&policy, &user(ALICE), WRITE).allows(), "it ended for good");
 }
 
 #[test]
-fn of_two_sides_of_a_partition_the_reading_that_allows_less_counts() {
+fn concurrent_edits_resolve_to_fewer_rights() {
     let (mut a, mut b) = (side(1), side(2));
     let groups = [OPS, GroupId([0xb2; 16])];
-    a.user(ALICE, "alice");
-    groups.iter().for_each(|group| a.group(*group, "ops"));
+    a.add_user(ALICE, "alice");
+    groups.iter().for_each(|group| a.add_group(*group, "ops"));
     let [ops, barred] = groups;
-    a.change(ALICE, &Wish { enters: vec![ops], ..Wish::default() });
-    a.grant(&everything(Grantee::Group(ops)));
-    a.grant(&Grant { forbid: true, ..everything(Grantee::Group(barred)) });
-    b.meet(&mut a);
+    a.update_user(ALICE, &AccountUpdate { enters: vec![ops], ..AccountUpdate::default() });
+    a.grant(&admin_grant(Grantee::Group(ops)));
+    a.grant(&Grant { forbid: true, ..admin_grant(Grantee::Group(barred)) });
+    b.sync_with(&mut a);
     let may = |side: &Side| decide(&policy(side), &user(ALICE), WRITE).allows();
     assert!(may(&a) && may(&b));
 
     // One side removes alice from the privileged group, the other re-adds her.
-    a.change(ALICE, &Wish { quits: vec![ops], ..Wish::default() });
-    b.change(ALICE, &Wish { quits: vec![ops], ..Wish::default() });
-    b.change(ALICE, &Wish { enters: vec![ops], ..Wish::default() });
+    a.update_user(ALICE, &AccountUpdate { quits: vec![ops], ..AccountUpdate::default() });
+    b.update_user(ALICE, &AccountUpdate { quits: vec![ops], ..AccountUpdate::default() });
+    b.update_user(ALICE, &AccountUpdate { enters: vec![ops], ..AccountUpdate::default() });
     assert!(!may(&a) && may(&b));
-    b.meet(&mut a);
+    b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
-    a.change(ALICE, &Wish { enters: vec![ops], ..Wish::default() });
-    b.meet(&mut a);
+    a.update_user(ALICE, &AccountUpdate { enters: vec![ops], ..AccountUpdate::default() });
+    b.sync_with(&mut a);
     assert!(may(&a) && may(&b), "a later decision settles it");
 
     // One side adds her to the denied group, the other removes her from it.
-    a.change(ALICE, &Wish { enters: vec![barred], ..Wish::default() });
-    b.meet(&mut a);
-    a.change(ALICE, &Wish { quits: vec![barred], ..Wish::default() });
-    b.change(ALICE, &Wish { quits: vec![barred], ..Wish::default() });
-    b.change(ALICE, &Wish { enters: vec![barred], ..Wish::default() });
-    b.meet(&mut a);
+    a.update_user(ALICE, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
+    b.sync_with(&mut a);
+    a.update_user(ALICE, &AccountUpdate { quits: vec![barred], ..AccountUpdate::default() });
+    b.update_user(ALICE, &AccountUpdate { quits: vec![barred], ..AccountUpdate::default() });
+    b.update_user(ALICE, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
+    b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
-    b.change(ALICE, &Wish { quits: vec![barred], ..Wish::default() });
-    b.meet(&mut a);
+    b.update_user(ALICE, &AccountUpdate { quits: vec![barred], ..AccountUpdate::default() });
+    b.sync_with(&mut a);
     assert!(may(&a));
 
     // One side disables her, the other changes her in other ways, and enables her.
-    a.change(ALICE, &Wish { enabled: Some(false), ..Wish::default() });
-    b.change(ALICE, &Wish { enabled: Some(false), ..Wish::default() });
-    b.change(ALICE, &Wish { enabled: Some(true), ..Wish::default() });
-    b.meet(&mut a);
+    a.update_user(ALICE, &AccountUpdate { enabled: Some(false), ..AccountUpdate::default() });
+    b.update_user(ALICE, &AccountUpdate { enabled: Some(false), ..AccountUpdate::default() });
+    b.update_user(ALICE, &AccountUpdate { enabled: Some(true), ..AccountUpdate::default() });
+    b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
 }
 
 #[test]
-fn what_one_side_removed_stays_removed_whatever_the_other_wrote() {
+fn removal_wins_over_concurrent_edits() {
     let (mut a, mut b) = (side(1), side(2));
-    a.user(ALICE, "alice");
-    let id = a.grant(&everything(Grantee::User(ALICE)));
-    b.meet(&mut a);
-    let gone = Access::of(&a.replica).removing(&a.replica, Subject::User(ALICE), &touch());
+    a.add_user(ALICE, "alice");
+    let id = a.grant(&admin_grant(Grantee::User(ALICE)));
+    b.sync_with(&mut a);
+    let gone =
+        Access::of(&a.replica).remove_edits(&a.replica, Subject::User(ALICE), &audit_stamp());
     assert_eq!(gone.len(), 2, "the user, and the grant to it");
     gone.into_iter().for_each(|(path, edit)| a.write(path, edit));
-    let wish = Wish { enabled: Some(true), password: Some("x".into()), ..Wish::default() };
-    b.change(ALICE, &wish);
-    b.meet(&mut a);
+    let update = AccountUpdate {
+        enabled: Some(true),
+        password: Some("x".into()),
+        ..AccountUpdate::default()
+    };
+    b.update_user(ALICE, &update);
+    b.sync_with(&mut a);
     for side in [&a, &b] {
         let access = Access::of(&side.replica);
         assert!(access.account(&ALICE).is_none() && access.grant_named(&id.to_string()).is_none());
         let (policy, caller) = (policy(side), user(ALICE));
-        let decision = decide(&policy, &caller, LOOK);
+        let decision = decide(&policy, &caller, READ);
         assert!(decision.to_string().contains("any more"), "{decision}");
     }
 }
 
 #[test]
-fn of_two_that_took_one_name_the_first_shows_it_everywhere() {
+fn first_claim_wins_a_user_name_conflict() {
     let (mut a, mut b) = (side(1), side(2));
     a.now_ms += 5;
-    a.user(UserId([1; 16]), "carol");
-    b.user(UserId([2; 16]), "Carol");
-    b.meet(&mut a);
+    a.add_user(UserId([1; 16]), "carol");
+    b.add_user(UserId([2; 16]), "Carol");
+    b.sync_with(&mut a);
     for side in [&a, &b] {
         let access = Access::of(&side.replica);
         assert_eq!(access.account_named("carol").unwrap().id, UserId([2; 16]));
@@ -339,12 +353,12 @@ fn of_two_that_took_one_name_the_first_shows_it_everywhere() {
 }
 
 #[test]
-fn a_name_never_hides_whose_id_it_is() {
+fn full_id_takes_precedence_over_a_name() {
     let mut side = side(1);
     let (bob, carol) = (UserId([0xb0; 16]), UserId([0xca; 16]));
-    side.user(ALICE, "alice");
-    side.user(bob, &ALICE.to_string());
-    side.user(carol, &ALICE.to_string()[..8]);
+    side.add_user(ALICE, "alice");
+    side.add_user(bob, &ALICE.to_string());
+    side.add_user(carol, &ALICE.to_string()[..8]);
     let access = Access::of(&side.replica);
     let found = |text: &str| access.account_named(text).map(|account| account.id);
     assert_eq!(found(&ALICE.to_string()), Some(ALICE));
@@ -354,63 +368,82 @@ fn a_name_never_hides_whose_id_it_is() {
 }
 
 #[test]
-fn the_beginning_of_two_ids_means_neither() {
+fn ambiguous_id_prefix_matches_nothing() {
     let mut side = side(1);
     let mut other = ALICE;
     other.0[15] ^= 1;
-    side.user(ALICE, "alice");
-    side.user(other, "bob");
+    side.add_user(ALICE, "alice");
+    side.add_user(other, "bob");
     let access = Access::of(&side.replica);
     assert!(access.account_named(&ALICE.to_string()[..8]).is_none());
     assert_eq!(access.account_named(&other.to_string()).unwrap().id, other);
 }
 
 #[test]
-fn the_last_administrator_who_can_sign_in_is_told_apart() {
+fn lockout_of_last_administrator_is_detected() {
     let mut side = side(1);
-    side.user(ALICE, "alice");
-    side.grant(&everything(Grantee::User(ALICE)));
+    side.add_user(ALICE, "alice");
+    side.grant(&admin_grant(Grantee::User(ALICE)));
     let without_password = policy(&side);
-    side.change(ALICE, &Wish { password: Some("hash".into()), ..Wish::default() });
+    side.update_user(
+        ALICE,
+        &AccountUpdate { password: Some("hash".into()), ..AccountUpdate::default() },
+    );
     let now = policy(&side);
-    let after = |wish: &Wish| {
+    let after = |update: &AccountUpdate| {
         let subject = Subject::User(ALICE);
-        let edit = Access::changing(&side.replica, subject, wish);
+        let edit = Access::update_edit(&side.replica, subject, update);
         let edits = [(subject.path(), edit)];
-        let access = now.access.edited(&side.replica, &edits, peerage_types::time::Hlc::at(NOW_MS));
+        let access =
+            now.access.with_edits(&side.replica, &edits, peerage_types::time::Hlc::at(NOW_MS));
         Policy { access: Arc::new(access), ..now.clone() }
     };
-    assert!(now.is_locked_out_by(&after(&Wish { enabled: Some(false), ..Wish::default() })));
-    let expires = Wish { expires_ms: Some(Some(NOW_MS * 2)), ..Wish::default() };
+    assert!(now.is_locked_out_by(&after(&AccountUpdate {
+        enabled: Some(false),
+        ..AccountUpdate::default()
+    })));
+    let expires = AccountUpdate { expires_ms: Some(Some(NOW_MS * 2)), ..AccountUpdate::default() };
     assert!(now.is_locked_out_by(&after(&expires)), "that would be later, but for good");
-    assert!(!now.is_locked_out_by(&after(&Wish { comment: Some("x".into()), ..Wish::default() })));
+    assert!(!now.is_locked_out_by(&after(&AccountUpdate {
+        comment: Some("x".into()),
+        ..AccountUpdate::default()
+    })));
     assert!(!without_password.is_locked_out_by(&after(&expires)), "there was none before");
 
     // A user who is denied on `/access` could not lift that rule either.
-    let place = side.place("/access");
-    side.grant(&Grant { place, forbid: true, ..everything(Grantee::User(ALICE)) });
+    let place = side.resource_path("/access");
+    side.grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     assert!(now.is_locked_out_by(&policy(&side)));
 }
 
 #[test]
-fn groups_stand_in_eight_others_at_most_and_in_no_circle() {
+fn group_nesting_is_bounded_and_detects_cycles() {
     let mut side = side(1);
     let group = |n: u8| GroupId([n; 16]);
-    (0..10).for_each(|n| side.group(group(n), &format!("g{n}")));
-    side.user(ALICE, "alice");
-    side.change(ALICE, &Wish { enters: vec![group(0)], ..Wish::default() });
+    (0..10).for_each(|n| side.add_group(group(n), &format!("g{n}")));
+    side.add_user(ALICE, "alice");
+    side.update_user(ALICE, &AccountUpdate { enters: vec![group(0)], ..AccountUpdate::default() });
     for n in 0..9 {
-        side.change_group(group(n), &Wish { enters: vec![group(n + 1)], ..Wish::default() });
+        side.update_group(
+            group(n),
+            &AccountUpdate { enters: vec![group(n + 1)], ..AccountUpdate::default() },
+        );
     }
     let access = Access::of(&side.replica);
     let all = &access.account(&ALICE).unwrap().all_groups;
     assert_eq!((all.sure.len(), all.maybe.len()), (NESTING_MAX, 10), "a forbid reaches farther");
     assert!(access.nesting_of_group(group(2)) > NESTING_MAX, "ten stand in a row");
-    side.change_group(group(7), &Wish { quits: vec![group(8)], ..Wish::default() });
+    side.update_group(
+        group(7),
+        &AccountUpdate { quits: vec![group(8)], ..AccountUpdate::default() },
+    );
     let access = Access::of(&side.replica);
     assert_eq!(access.nesting_of_group(group(2)), NESTING_MAX);
     assert_eq!(access.nesting_of_group(group(8)), 2);
-    side.change_group(group(9), &Wish { enters: vec![group(8)], ..Wish::default() });
+    side.update_group(
+        group(9),
+        &AccountUpdate { enters: vec![group(8)], ..AccountUpdate::default() },
+    );
     let access = Access::of(&side.replica);
     assert!(access.nesting_of_group(group(9)) > NESTING_MAX, "a circle is deeper than any bound");
     assert_eq!(
@@ -422,27 +455,31 @@ fn groups_stand_in_eight_others_at_most_and_in_no_circle() {
 
 /// Six fully connected layers of 18 groups give 34 million chains.
 #[test]
-fn groups_that_stand_in_many_ways_in_others_are_counted_at_once() {
+fn nesting_depth_is_not_exponential() {
     let mut side = side(1);
     let group = |layer: u8, n: u8| GroupId([layer * 18 + n; 16]);
     for layer in 0..6 {
         for n in 0..18 {
             let outer = (layer > 0).then(|| (0..18).map(|n| group(layer - 1, n)).collect());
             let name = Some(format!("g{layer}-{n}"));
-            let wish = Wish { name, enters: outer.unwrap_or_default(), ..Wish::default() };
-            side.write(Subject::Group(group(layer, n)).path(), wish.adding(&touch()));
+            let update = AccountUpdate {
+                name,
+                enters: outer.unwrap_or_default(),
+                ..AccountUpdate::default()
+            };
+            side.write(Subject::Group(group(layer, n)).path(), update.create_edit(&audit_stamp()));
         }
     }
     assert_eq!(Access::of(&side.replica).nesting_of_group(group(3, 3)), 6);
 }
 
 #[test]
-fn a_forbid_holds_however_its_path_is_written() {
+fn deny_rule_matches_any_unicode_form_of_its_path() {
     let mut side = side(1);
-    side.user(ALICE, "alice");
-    side.grant(&everything(Grantee::User(ALICE)));
-    let place = side.place("/settings/dns/caf\u{e9}");
-    side.grant(&Grant { place, forbid: true, ..everything(Grantee::User(ALICE)) });
+    side.add_user(ALICE, "alice");
+    side.grant(&admin_grant(Grantee::User(ALICE)));
+    let place = side.resource_path("/settings/dns/caf\u{e9}");
+    side.grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     let policy = policy(&side);
     for path in ["dns/caf\u{e9}", "dns/cafe\u{301}", "dns/cafe\u{301}/x"] {
         let right = Verb::audit(Area::Settings).on(Resource::Setting(path));
@@ -451,15 +488,15 @@ fn a_forbid_holds_however_its_path_is_written() {
 }
 
 #[test]
-fn who_handles_accounts_handles_none_that_may_more() {
+fn account_manager_cannot_manage_stronger_accounts() {
     let mut side = side(1);
     let (bob, carol) = (UserId([0xb0; 16]), UserId([0xca; 16]));
     for (id, name) in [(ALICE, "alice"), (bob, "bob"), (carol, "carol")] {
-        side.user(id, name);
+        side.add_user(id, name);
     }
-    side.grant(&everything(Grantee::User(ALICE)));
-    let place = side.place("/access");
-    side.grant(&Grant { place, ..everything(Grantee::User(bob)) });
+    side.grant(&admin_grant(Grantee::User(ALICE)));
+    let place = side.resource_path("/access");
+    side.grant(&Grant { place, ..admin_grant(Grantee::User(bob)) });
     let policy = policy(&side);
     for verb in [Verb::KEYS, Verb::modify(Area::Access)] {
         let may =
@@ -476,7 +513,7 @@ fn who_handles_accounts_handles_none_that_may_more() {
 
     // A user who invites their own host becomes root on a member, and can then manage permissions.
     let invites = RoleRef::BuiltIn(BuiltIn::Inviter);
-    side.grant(&Grant::new(Grantee::User(carol), invites, Place::root()));
+    side.grant(&Grant::new(Grantee::User(carol), invites, ResourcePath::root()));
     let (policy, bob) = (self::policy(&side), user(bob));
     for on in [Resource::Account("carol"), Resource::Path("/access/users/carol")] {
         let decision = decide(&policy, &bob, Verb::KEYS.on(on));
@@ -485,28 +522,29 @@ fn who_handles_accounts_handles_none_that_may_more() {
 }
 
 #[test]
-fn what_holds_everywhere_is_forbidden_nowhere() {
+fn any_deny_rule_negates_allowed_everywhere() {
     let mut side = side(1);
     let bob = UserId([0xb0; 16]);
-    side.user(ALICE, "alice");
-    side.user(bob, "bob");
-    side.grant(&Grant { propagate: false, ..everything(Grantee::User(ALICE)) });
-    let everywhere = |side: &Side, id| holds_everywhere(&policy(side), &user(id), Verb::INVITE);
+    side.add_user(ALICE, "alice");
+    side.add_user(bob, "bob");
+    side.grant(&Grant { propagate: false, ..admin_grant(Grantee::User(ALICE)) });
+    let everywhere =
+        |side: &Side, id| is_allowed_everywhere(&policy(side), &user(id), Verb::INVITE);
     assert!(!everywhere(&side, ALICE));
-    side.grant(&everything(Grantee::User(ALICE)));
+    side.grant(&admin_grant(Grantee::User(ALICE)));
     assert!(everywhere(&side, ALICE) && !everywhere(&side, bob));
-    let place = side.place("/nodes");
-    side.grant(&Grant { place, forbid: true, ..everything(Grantee::User(ALICE)) });
+    let place = side.resource_path("/nodes");
+    side.grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     assert!(!everywhere(&side, ALICE));
-    assert!(holds_everywhere(&policy(&side), &process(0, 0, &[]), Verb::INVITE));
+    assert!(is_allowed_everywhere(&policy(&side), &process(0, 0, &[]), Verb::INVITE));
 }
 
 #[test]
-fn a_right_that_is_forbidden_wherever_it_is_granted_is_not_asked_for_again() {
+fn fully_denied_right_hints_at_the_deny_rule() {
     let mut side = side(1);
-    side.user(ALICE, "alice");
-    let place = side.place("/settings/dns");
-    let may = Grant { place, ..everything(Grantee::User(ALICE)) };
+    side.add_user(ALICE, "alice");
+    let place = side.resource_path("/settings/dns");
+    let may = Grant { place, ..admin_grant(Grantee::User(ALICE)) };
     side.grant(&may);
     side.grant(&Grant { forbid: true, ..may });
     let (policy, alice) = (policy(&side), user(ALICE));
@@ -516,15 +554,17 @@ fn a_right_that_is_forbidden_wherever_it_is_granted_is_not_asked_for_again() {
 }
 
 #[test]
-fn a_role_is_granted_only_where_something_lies() {
+fn grant_path_must_match_a_resource_type() {
     let mut side = side(1);
-    side.member(1, "pve-1");
-    side.user(ALICE, "alice");
+    side.add_member(1, "pve-1");
+    side.add_user(ALICE, "alice");
     for path in ["/", "/nodes", "/nodes/pve-1", "/settings/dns/lan", "/access/users/alice"] {
-        let _ = side.place(path);
+        let _ = side.resource_path(path);
     }
     let access = Access::of(&side.replica);
-    let error = |path| access.place(path, &Roster::of(&side.replica)).unwrap_err().to_string();
+    let error = |path| {
+        access.parse_resource_path(path, &Roster::of(&side.replica)).unwrap_err().to_string()
+    };
     for path in ["/access/user/alice", "/access/groups", "/node/pve-1", "/nodes/pve-1/x", "dns"] {
         assert!(error(path).contains("no path to grant on"), "{path}");
     }
@@ -532,88 +572,95 @@ fn a_role_is_granted_only_where_something_lies() {
 }
 
 #[test]
-fn a_forbid_outlasts_the_role_and_the_group_that_it_names() {
+fn deny_rule_outlives_its_role_and_group() {
     let (mut a, mut b) = (side(1), side(2));
     let (barred, inner, role) = (OPS, GroupId([0xb2; 16]), RoleId([7; 16]));
-    a.user(ALICE, "alice");
-    a.grant(&everything(Grantee::User(ALICE)));
-    a.group(barred, "barred");
-    a.group(inner, "inner");
-    a.change_group(inner, &Wish { enters: vec![barred], ..Wish::default() });
-    a.change(ALICE, &Wish { enters: vec![inner], ..Wish::default() });
+    a.add_user(ALICE, "alice");
+    a.grant(&admin_grant(Grantee::User(ALICE)));
+    a.add_group(barred, "barred");
+    a.add_group(inner, "inner");
+    a.update_group(inner, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
+    a.update_user(ALICE, &AccountUpdate { enters: vec![inner], ..AccountUpdate::default() });
     let verbs = [Verb::modify(Area::Settings)].into_iter().collect();
-    let edit = OwnRole::editing(None, Some("writes"), None, Some(verbs));
-    a.write(Subject::Role(role).path(), touch().adding(edit));
-    b.meet(&mut a);
+    let edit = CustomRole::update_edit(None, Some("writes"), None, Some(verbs));
+    a.write(Subject::Role(role).path(), audit_stamp().stamp_creation(edit));
+    b.sync_with(&mut a);
     let may = |side: &Side| decide(&policy(side), &user(ALICE), WRITE).allows();
     assert!(may(&a) && may(&b));
 
     // One side denies the role, the other removes it.
-    let forbid = Grant::new(Grantee::User(ALICE), RoleRef::Own(role), Place::root());
+    let forbid = Grant::new(Grantee::User(ALICE), RoleRef::Own(role), ResourcePath::root());
     let forbid = a.grant(&Grant { forbid: true, ..forbid });
-    let gone = Access::of(&b.replica).removing(&b.replica, Subject::Role(role), &touch());
+    let gone = Access::of(&b.replica).remove_edits(&b.replica, Subject::Role(role), &audit_stamp());
     gone.into_iter().for_each(|(path, edit)| b.write(path, edit));
-    b.meet(&mut a);
+    b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
-    a.write(Subject::Grant(forbid).path(), Grant::ending(&touch()));
-    b.meet(&mut a);
+    a.write(Subject::Grant(forbid).path(), Grant::revoke_edit(&audit_stamp()));
+    b.sync_with(&mut a);
     assert!(may(&a) && may(&b));
 
     // One side denies a group, the other removes the subgroup through which alice is in it.
-    a.grant(&Grant { forbid: true, ..everything(Grantee::Group(barred)) });
-    let gone = Access::of(&b.replica).removing(&b.replica, Subject::Group(inner), &touch());
+    a.grant(&Grant { forbid: true, ..admin_grant(Grantee::Group(barred)) });
+    let gone =
+        Access::of(&b.replica).remove_edits(&b.replica, Subject::Group(inner), &audit_stamp());
     gone.into_iter().for_each(|(path, edit)| b.write(path, edit));
-    b.meet(&mut a);
+    b.sync_with(&mut a);
     assert!(!may(&a) && !may(&b));
     let access = Access::of(&a.replica);
     let groups = &access.account(&ALICE).unwrap().groups;
     assert_eq!(access.names_of_groups(groups), ["inner~b2b2b2b2"], "so that she can be taken out");
     assert_eq!(access.group_among(groups, "inner~b2b2b2b2"), Some(inner));
-    a.change(ALICE, &Wish { quits: vec![inner], ..Wish::default() });
-    b.meet(&mut a);
+    a.update_user(ALICE, &AccountUpdate { quits: vec![inner], ..AccountUpdate::default() });
+    b.sync_with(&mut a);
     assert!(may(&a) && may(&b));
 }
 
 #[test]
-fn of_two_passwords_that_were_set_apart_neither_counts_and_the_sessions_of_both_sides_end() {
+fn concurrent_passwords_are_void_and_end_sessions() {
     let (mut a, mut b) = (side(1), side(2));
-    a.user(ALICE, "alice");
-    let set = |password: &str, generation: &str| Wish {
+    a.add_user(ALICE, "alice");
+    let set = |password: &str, generation: &str| AccountUpdate {
         password: Some(password.into()),
         generation: Some(generation.into()),
-        ..Wish::default()
+        ..AccountUpdate::default()
     };
-    a.change(ALICE, &set("old", "g0"));
-    b.meet(&mut a);
-    a.change(ALICE, &set("the administrator's", "g1"));
-    b.change(ALICE, &Wish { generation: Some("g2".into()), ..Wish::default() });
-    b.meet(&mut a);
+    a.update_user(ALICE, &set("old", "g0"));
+    b.sync_with(&mut a);
+    a.update_user(ALICE, &set("the administrator's", "g1"));
+    b.update_user(
+        ALICE,
+        &AccountUpdate { generation: Some("g2".into()), ..AccountUpdate::default() },
+    );
+    b.sync_with(&mut a);
     let account = |side: &Side| Access::of(&side.replica).account(&ALICE).unwrap().clone();
     for side in [&a, &b] {
         let account = account(side);
         assert_eq!(account.password.as_deref(), Some("the administrator's"));
         assert!(!["g1", "g2"].contains(&&*account.generation), "{}", account.generation);
     }
-    a.change(ALICE, &set("the administrator's next", "g3"));
-    b.change(ALICE, &set("the thief's", "g4"));
-    b.meet(&mut a);
+    a.update_user(ALICE, &set("the administrator's next", "g3"));
+    b.update_user(ALICE, &set("the thief's", "g4"));
+    b.sync_with(&mut a);
     for side in [&a, &b] {
         assert!(account(side).password.is_none() && account(side).password_contested);
     }
-    a.change(ALICE, &set("hers", "g5"));
-    b.meet(&mut a);
+    a.update_user(ALICE, &set("hers", "g5"));
+    b.sync_with(&mut a);
     let account = account(&b);
     assert_eq!((account.password.as_deref(), &*account.generation), (Some("hers"), "g5"));
     assert!(!account.password_contested);
 }
 
 #[test]
-fn a_ticket_holds_on_every_member_until_something_ends_it() {
+fn ticket_is_valid_on_all_members_until_revoked() {
     let (mut a, mut b) = (side(1), side(2));
-    a.user(ALICE, "alice");
-    a.change(ALICE, &Wish { generation: Some("g1".into()), ..Wish::default() });
-    let signer = a.member(1, "pve-1");
-    b.meet(&mut a);
+    a.add_user(ALICE, "alice");
+    a.update_user(
+        ALICE,
+        &AccountUpdate { generation: Some("g1".into()), ..AccountUpdate::default() },
+    );
+    let signer = a.add_member(1, "pve-1");
+    b.sync_with(&mut a);
     let (key, dc) = (Keypair::from_seed([1; 32]), Some(side(1).replica.datacenter()));
     let bearer = Bearer::User { id: ALICE, generation: "g1".into() };
     let ticket = Ticket::new(signer, dc, SessionId([5; 16]), bearer, NOW_MS);
@@ -644,24 +691,28 @@ fn a_ticket_holds_on_every_member_until_something_ends_it() {
     let early = Ticket { times, ..ticket.clone() }.caller(&policy(&b), dc);
     assert_eq!(early, Err(TicketError::Early));
     let mut apart = side(3);
-    a.meet(&mut apart);
+    a.sync_with(&mut apart);
     let renewed = read.renewed(apart.id(), dc, NOW_MS + hour / 2).unwrap();
     apart.remove(signer);
     let gone = renewed.caller(&Policy { now_ms: NOW_MS + hour / 2, ..policy(&apart) }, dc);
     assert_eq!(gone, Err(TicketError::SignerGone("pve-1".into())));
 
     // A session ends when it is revoked, when all of its user's are, or when its signer is removed.
-    let ended = Access::of(&a.replica).ending(ticket.session, ticket.times.ends_ms(), NOW_MS);
+    let ended =
+        Access::of(&a.replica).revoke_session_edit(ticket.session, ticket.times.ends_ms(), NOW_MS);
     a.write(Subject::Ended.path(), ended.unwrap());
     assert_eq!(caller(&a, NOW_MS), Err(TicketError::Ended));
-    b.change(ALICE, &Wish { generation: Some("g2".into()), ..Wish::default() });
+    b.update_user(
+        ALICE,
+        &AccountUpdate { generation: Some("g2".into()), ..AccountUpdate::default() },
+    );
     assert_eq!(caller(&b, NOW_MS), Err(TicketError::Ended));
     b.remove(signer);
     assert_eq!(caller(&b, NOW_MS), Err(TicketError::SignerGone("pve-1".into())));
 }
 
 #[test]
-fn the_ticket_of_a_sign_in_link_is_that_of_a_user_of_the_host() {
+fn login_link_ticket_is_valid_on_its_host_only() {
     let side = side(1);
     let bearer = Bearer::Local { uid: 0, name: Some("root".into()) };
     let alone = Ticket::new(side.id(), None, SessionId([5; 16]), bearer.clone(), NOW_MS);
@@ -678,21 +729,21 @@ fn the_ticket_of_a_sign_in_link_is_that_of_a_user_of_the_host() {
 }
 
 #[test]
-fn a_caller_is_told_by_its_name_and_its_door_and_travels_as_it_is() {
-    let process = of_host(1000, 1000, &[27]);
+fn caller_maps_to_actor_and_round_trips() {
+    let process = local_process(1000, 1000, &[27]);
     let forwarded = |asker| Caller::Forwarded(Forwarded { by: NodeId([0xab; 32]), asker });
     let local = Local { name: "alice".into(), rank: Rank::Group };
     let carol = |by| User { id: UserId([7; 16]), name: "carol".into(), by };
-    let session = Proof::Session { id: SessionId([1; 16]), signer: NodeId([0xcd; 32]) };
+    let session = AuthMethod::Session { id: SessionId([1; 16]), signer: NodeId([0xcd; 32]) };
     let node = format!("node {}", "ab".repeat(32));
     for (caller, who, via) in [
         (Caller::Process(process.clone()), "alice", "socket"),
         (Caller::Process(Process { user: None, ..process.clone() }), "uid 1000", "socket"),
         (Caller::Process(Process { user: None, uid: 0, ..process.clone() }), "root", "socket"),
         (Caller::User(carol(session.clone())), "carol", "session cdcdcdcd"),
-        (Caller::User(carol(Proof::Token(TokenId([2; 16])))), "carol", "token 02020202"),
-        (forwarded(Asker::User(carol(session))), "carol via abababab", node.as_str()),
-        (forwarded(Asker::Local(local)), "alice via abababab", node.as_str()),
+        (Caller::User(carol(AuthMethod::Token(TokenId([2; 16])))), "carol", "token 02020202"),
+        (forwarded(OriginalCaller::User(carol(session))), "carol via abababab", node.as_str()),
+        (forwarded(OriginalCaller::Local(local)), "alice via abababab", node.as_str()),
     ] {
         assert_eq!(caller.actor(), Actor { who: who.into(), via: via.into() });
         let bytes = peerage_types::codec::encode(&caller);
@@ -706,13 +757,13 @@ struct Case {
     /// The groups of each of two users, and of each of four groups.
     users: [BTreeSet<usize>; 2],
     groups: [BTreeSet<usize>; 4],
-    grants: Vec<Granted>,
+    grants: Vec<GeneratedGrant>,
     scopes: Vec<(Option<usize>, usize)>,
 }
 
 #[derive(Debug, Clone)]
-struct Granted {
-    to: To,
+struct GeneratedGrant {
+    to: GeneratedGrantee,
     role: usize,
     place: usize,
     propagate: bool,
@@ -721,7 +772,7 @@ struct Granted {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum To {
+enum GeneratedGrantee {
     User(usize),
     Group(usize),
     Token,
@@ -732,7 +783,7 @@ const ROLES: [BuiltIn; 4] =
     [BuiltIn::Administrator, BuiltIn::Auditor, BuiltIn::SettingsEditor, BuiltIn::Inviter];
 
 /// The paths to grant on. `SELF` stands for the node's ID.
-const PLACES: [&str; 7] = [
+const GRANT_PATHS: [&str; 7] = [
     "/",
     "/settings",
     "/settings/storage",
@@ -745,13 +796,13 @@ const PLACES: [&str; 7] = [
 fn case() -> impl Strategy<Value = Case> {
     let some = |of: usize| prop::collection::btree_set(0..of, 0..3);
     let to = prop_oneof![
-        (0..2_usize).prop_map(To::User),
-        (0..4_usize).prop_map(To::Group),
-        Just(To::Token),
-        select(&Rank::ALL[..]).prop_map(To::Local),
+        (0..2_usize).prop_map(GeneratedGrantee::User),
+        (0..4_usize).prop_map(GeneratedGrantee::Group),
+        Just(GeneratedGrantee::Token),
+        select(&Rank::ALL[..]).prop_map(GeneratedGrantee::Local),
     ];
-    let grant = (to, 0..ROLES.len(), 0..PLACES.len(), any::<bool>(), 0..4_u8, 0..6_u8);
-    let grant = grant.prop_map(|(to, role, place, propagate, forbid, ended)| Granted {
+    let grant = (to, 0..ROLES.len(), 0..GRANT_PATHS.len(), any::<bool>(), 0..4_u8, 0..6_u8);
+    let grant = grant.prop_map(|(to, role, place, propagate, forbid, ended)| GeneratedGrant {
         to,
         role,
         place,
@@ -759,7 +810,7 @@ fn case() -> impl Strategy<Value = Case> {
         forbid: forbid == 0,
         ended: ended == 0,
     });
-    let scope = (prop::option::of(0..ROLES.len()), 0..PLACES.len());
+    let scope = (prop::option::of(0..ROLES.len()), 0..GRANT_PATHS.len());
     (
         [some(4), some(4)],
         [some(4), some(4), some(4), some(4)],
@@ -770,7 +821,7 @@ fn case() -> impl Strategy<Value = Case> {
 }
 
 /// The resources to check, with their paths.
-const ASKED: [(Resource<'static>, &str); 9] = [
+const CHECKED_RESOURCES: [(Resource<'static>, &str); 9] = [
     (Resource::Root, "/"),
     (Resource::Setting("storage/nas1"), "/settings/storage/nas1"),
     (Resource::Setting("storage2"), "/settings/storage2"),
@@ -784,18 +835,18 @@ const ASKED: [(Resource<'static>, &str); 9] = [
 
 impl Case {
     /// Reference implementation: whether `who` has `verb` on `path`, with every rule spelled out.
-    fn allows(&self, who: Asks, verb: Verb, path: &str) -> bool {
+    fn allows(&self, who: OracleCaller, verb: Verb, path: &str) -> bool {
         let whose = path.strip_prefix("/access/users/").map(|user| user.parse::<usize>().unwrap());
         let is_own = whose.is_some() && whose == who.user();
         let decides = Verb::modify(Area::Access);
         let has = |who, verb| self.allows(who, verb, "/");
-        let more = |user, verb| has(Asks::User(user), verb) && !has(who, verb);
+        let more = |user, verb| has(OracleCaller::User(user), verb) && !has(who, verb);
         let above = |user| !has(who, decides) && (more(user, decides) || more(user, Verb::INVITE));
-        if verb.deed != Deed::Audit && !is_own && whose.is_some_and(above) {
+        if verb.deed != VerbAction::Audit && !is_own && whose.is_some_and(above) {
             return false;
         }
         let mut inside = BTreeSet::new();
-        if let Asks::User(user) | Asks::Token(user) = who {
+        if let OracleCaller::User(user) | OracleCaller::Token(user) = who {
             let mut edge: Vec<usize> = self.users[user].iter().copied().collect();
             while let Some(group) = edge.pop() {
                 if inside.insert(group) {
@@ -803,30 +854,37 @@ impl Case {
                 }
             }
         }
-        let is_for = |grant: &Granted| match (grant.to, who) {
-            (To::User(to), Asks::User(user) | Asks::Token(user)) => to == user,
-            (To::Group(to), Asks::User(_) | Asks::Token(_)) => inside.contains(&to),
-            (To::Local(to), Asks::Local(rank)) if grant.forbid => to == rank,
-            (To::Local(to), Asks::Local(rank)) => rank <= to,
+        let is_for = |grant: &GeneratedGrant| match (grant.to, who) {
+            (GeneratedGrantee::User(to), OracleCaller::User(user) | OracleCaller::Token(user)) => {
+                to == user
+            }
+            (GeneratedGrantee::Group(to), OracleCaller::User(_) | OracleCaller::Token(_)) => {
+                inside.contains(&to)
+            }
+            (GeneratedGrantee::Local(to), OracleCaller::Local(rank)) if grant.forbid => to == rank,
+            (GeneratedGrantee::Local(to), OracleCaller::Local(rank)) => rank <= to,
             _ => false,
         };
-        let holds = |grant: &&Granted| {
-            let place = PLACES[grant.place];
+        let holds = |grant: &&GeneratedGrant| {
+            let place = GRANT_PATHS[grant.place];
             let below = place == "/" || path.starts_with(&format!("{place}/"));
             !grant.ended
                 && ROLES[grant.role].verbs().has(verb)
                 && (path == place || (grant.propagate && below))
         };
         let mut grants = self.grants.iter().filter(holds);
-        let is_token = matches!(who, Asks::Token(_));
-        let takes = |grant: &Granted| is_for(grant) || (is_token && grant.to == To::Token);
+        let is_token = matches!(who, OracleCaller::Token(_));
+        let takes = |grant: &GeneratedGrant| {
+            is_for(grant) || (is_token && grant.to == GeneratedGrantee::Token)
+        };
         if self.grants.iter().filter(holds).any(|grant| grant.forbid && takes(grant)) {
             return false;
         }
-        let on_all = |grant: &&Granted| !grant.forbid && PLACES[grant.place] == "/";
-        let replaced = |rank| self.grants.iter().filter(on_all).any(|g| g.to == To::Local(rank));
+        let on_all = |grant: &&GeneratedGrant| !grant.forbid && GRANT_PATHS[grant.place] == "/";
+        let replaced =
+            |rank| self.grants.iter().filter(on_all).any(|g| g.to == GeneratedGrantee::Local(rank));
         let by_default = match who {
-            Asks::Local(of) => Rank::ALL.into_iter().any(|rank| {
+            OracleCaller::Local(of) => Rank::ALL.into_iter().any(|rank| {
                 let may = rank != Rank::Others || BuiltIn::Auditor.verbs().has(verb);
                 of <= rank && !replaced(rank) && may
             }),
@@ -837,27 +895,27 @@ impl Case {
             return false;
         }
         let in_scope = |(role, place): &(Option<usize>, usize)| match role {
-            None => verb.deed == Deed::Audit && verb.area != Area::Secrets,
+            None => verb.deed == VerbAction::Audit && verb.area != Area::Secrets,
             Some(role) => {
-                let place = PLACES[*place];
+                let place = GRANT_PATHS[*place];
                 let covers =
                     path == place || place == "/" || path.starts_with(&format!("{place}/"));
                 ROLES[*role].verbs().has(verb) && covers
             }
         };
-        let added = |grant: &Granted| !grant.forbid && grant.to == To::Token;
+        let added = |grant: &GeneratedGrant| !grant.forbid && grant.to == GeneratedGrantee::Token;
         !is_token || self.scopes.iter().any(in_scope) || self.grants.iter().filter(holds).any(added)
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Asks {
+enum OracleCaller {
     User(usize),
     Token(usize),
     Local(Rank),
 }
 
-impl Asks {
+impl OracleCaller {
     fn user(self) -> Option<usize> {
         match self {
             Self::User(user) | Self::Token(user) => Some(user),
@@ -870,40 +928,40 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn every_decision_is_that_of_an_oracle_without_short_cuts(case in case()) {
+    fn decisions_match_the_reference_oracle(case in case()) {
         let mut side = side(1);
-        side.member(1, "pve-1");
+        side.add_member(1, "pve-1");
         let user_id = |n: usize| UserId([0x10 + n as u8; 16]);
         let group_id = |n: usize| GroupId([0x20 + n as u8; 16]);
         let token_id = |n: usize| TokenId([0x30 + n as u8; 16]);
         let me = side.id().to_string();
-        let place = |n: usize| Place::read(&PLACES[n].replace("SELF", &me)).unwrap();
+        let place = |n: usize| ResourcePath::read(&GRANT_PATHS[n].replace("SELF", &me)).unwrap();
         let role = |n: usize| RoleRef::BuiltIn(ROLES[n]);
-        (0..4).for_each(|n| side.group(group_id(n), &format!("g{n}")));
+        (0..4).for_each(|n| side.add_group(group_id(n), &format!("g{n}")));
         for (n, outer) in case.groups.iter().enumerate() {
             let enters = outer.iter().map(|n| group_id(*n)).collect();
-            side.change_group(group_id(n), &Wish { enters, ..Wish::default() });
+            side.update_group(group_id(n), &AccountUpdate { enters, ..AccountUpdate::default() });
         }
         let scopes: Vec<Scope> = case.scopes.iter().map(|(of, on)| match of {
             None => Scope::Read,
             Some(of) => Scope::Role(role(*of), place(*on)),
         }).collect();
         for (n, groups) in case.users.iter().enumerate() {
-            side.user(user_id(n), &format!("u{n}"));
+            side.add_user(user_id(n), &format!("u{n}"));
             let enters = groups.iter().map(|n| group_id(*n)).collect();
-            side.change(user_id(n), &Wish { enters, ..Wish::default() });
+            side.update_user(user_id(n), &AccountUpdate { enters, ..AccountUpdate::default() });
             let token = ApiToken::new(token_id(n), [0; 24]);
             let name = format!("t{n}");
-            let edit = Token::making(&name, user_id(n), &token, &scopes, None, &touch());
+            let edit = Token::create_edit(&name, user_id(n), &token, &scopes, None, &audit_stamp());
             side.write(Subject::Token(token_id(n)).path(), edit);
         }
         for grant in &case.grants {
             // The grants to the token are for the tokens of both users.
             let to = match grant.to {
-                To::User(n) => vec![Grantee::User(user_id(n))],
-                To::Group(n) => vec![Grantee::Group(group_id(n))],
-                To::Token => (0..2).map(|n| Grantee::Token(token_id(n))).collect(),
-                To::Local(rank) => vec![Grantee::Local(rank, None)],
+                GeneratedGrantee::User(n) => vec![Grantee::User(user_id(n))],
+                GeneratedGrantee::Group(n) => vec![Grantee::Group(group_id(n))],
+                GeneratedGrantee::Token => (0..2).map(|n| Grantee::Token(token_id(n))).collect(),
+                GeneratedGrantee::Local(rank) => vec![Grantee::Local(rank, None)],
             };
             for to in to {
                 let made = Grant {
@@ -913,25 +971,25 @@ proptest! {
                 };
                 let id = side.grant(&made);
                 if grant.ended {
-                    side.write(Subject::Grant(id).path(), Grant::ending(&touch()));
+                    side.write(Subject::Grant(id).path(), Grant::revoke_edit(&audit_stamp()));
                 }
             }
         }
         let policy = policy(&side);
         let mut callers = vec![];
         for n in 0..2 {
-            callers.push((Asks::User(n), user(user_id(n))));
-            let by = Proof::Token(token_id(n));
-            callers.push((Asks::Token(n), Caller::User(User { id: user_id(n), name: "u".into(), by })));
+            callers.push((OracleCaller::User(n), user(user_id(n))));
+            let by = AuthMethod::Token(token_id(n));
+            callers.push((OracleCaller::Token(n), Caller::User(User { id: user_id(n), name: "u".into(), by })));
         }
         for rank in Rank::ALL {
-            let asker = Asker::Local(Local { name: "x".into(), rank });
-            callers.push((Asks::Local(rank), Caller::Forwarded(Forwarded { by: side.id(), asker })));
+            let asker = OriginalCaller::Local(Local { name: "x".into(), rank });
+            callers.push((OracleCaller::Local(rank), Caller::Forwarded(Forwarded { by: side.id(), asker })));
         }
         for (who, caller) in &callers {
             for verb in Verb::ALL {
                 let mut anywhere = false;
-                for (resource, path) in ASKED {
+                for (resource, path) in CHECKED_RESOURCES {
                     let expected = case.allows(*who, verb, path);
                     anywhere |= expected;
                     let decision = decide(&policy, caller, verb.on(resource));
@@ -981,7 +1039,7 @@ impl Side {
     }
 
     /// Exchanges all changes between the two sides.
-    fn meet(&mut self, other: &mut Self) {
+    fn sync_with(&mut self, other: &mut Self) {
         for (from, to) in [(0, 1), (1, 0)] {
             let sides = [&mut *self, &mut *other];
             let changes = sides[from].written.clone();
@@ -992,25 +1050,25 @@ impl Side {
         }
     }
 
-    fn user(&mut self, id: UserId, name: &str) {
-        let wish = Wish { name: Some(name.into()), ..Wish::default() };
-        self.write(Subject::User(id).path(), wish.adding(&touch()));
+    fn add_user(&mut self, id: UserId, name: &str) {
+        let update = AccountUpdate { name: Some(name.into()), ..AccountUpdate::default() };
+        self.write(Subject::User(id).path(), update.create_edit(&audit_stamp()));
     }
 
-    fn group(&mut self, id: GroupId, name: &str) {
-        let wish = Wish { name: Some(name.into()), ..Wish::default() };
-        self.write(Subject::Group(id).path(), wish.adding(&touch()));
+    fn add_group(&mut self, id: GroupId, name: &str) {
+        let update = AccountUpdate { name: Some(name.into()), ..AccountUpdate::default() };
+        self.write(Subject::Group(id).path(), update.create_edit(&audit_stamp()));
     }
 
-    fn change(&mut self, id: UserId, wish: &Wish) {
+    fn update_user(&mut self, id: UserId, update: &AccountUpdate) {
         let subject = Subject::User(id);
-        let edit = Access::changing(&self.replica, subject, wish);
+        let edit = Access::update_edit(&self.replica, subject, update);
         self.write(subject.path(), edit);
     }
 
-    fn change_group(&mut self, id: GroupId, wish: &Wish) {
+    fn update_group(&mut self, id: GroupId, update: &AccountUpdate) {
         let subject = Subject::Group(id);
-        let edit = Access::changing(&self.replica, subject, wish);
+        let edit = Access::update_edit(&self.replica, subject, update);
         self.write(subject.path(), edit);
     }
 
@@ -1018,11 +1076,11 @@ impl Side {
         let number = self.written.len() as u64;
         let mut id = GrantId([self.id().0[0]; 16]);
         id.0[..8].copy_from_slice(&number.to_be_bytes());
-        self.write(Subject::Grant(id).path(), grant.making(&touch()));
+        self.write(Subject::Grant(id).path(), grant.create_edit(&audit_stamp()));
         id
     }
 
-    fn member(&mut self, seed: u8, name: &str) -> NodeId {
+    fn add_member(&mut self, seed: u8, name: &str) -> NodeId {
         let id = Keypair::from_seed([seed; 32]).node_id();
         let roster = Roster::of(&self.replica);
         let edit = roster.admission(&id, &name.parse().unwrap(), &[], None, NOW_MS);
@@ -1035,18 +1093,18 @@ impl Side {
         self.write(member_path(&member), edit);
     }
 
-    fn place(&self, path: &str) -> Place {
-        Access::of(&self.replica).place(path, &Roster::of(&self.replica)).unwrap()
+    fn resource_path(&self, path: &str) -> ResourcePath {
+        Access::of(&self.replica).parse_resource_path(path, &Roster::of(&self.replica)).unwrap()
     }
 }
 
-fn touch() -> Touch {
+fn audit_stamp() -> AuditStamp {
     let actor = Actor { who: "root".into(), via: "socket".into() };
-    Touch { by: NodeId([1; 32]), actor, at_ms: NOW_MS }
+    AuditStamp { by: NodeId([1; 32]), actor, at_ms: NOW_MS }
 }
 
-fn everything(to: Grantee) -> Grant {
-    Grant::new(to, RoleRef::BuiltIn(BuiltIn::Administrator), Place::root())
+fn admin_grant(to: Grantee) -> Grant {
+    Grant::new(to, RoleRef::BuiltIn(BuiltIn::Administrator), ResourcePath::root())
 }
 
 fn policy(side: &Side) -> Policy {
@@ -1065,15 +1123,15 @@ fn policy(side: &Side) -> Policy {
     }
 }
 
-fn of_host(uid: u32, gid: u32, groups: &[u32]) -> Process {
+fn local_process(uid: u32, gid: u32, groups: &[u32]) -> Process {
     Process { uid, gid, user: Some("alice".into()), groups: groups.to_vec(), session: None }
 }
 
 fn process(uid: u32, gid: u32, groups: &[u32]) -> Caller {
-    Caller::Process(of_host(uid, gid, groups))
+    Caller::Process(local_process(uid, gid, groups))
 }
 
 fn user(id: UserId) -> Caller {
-    let by = Proof::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
+    let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
     Caller::User(User { id, name: "alice".into(), by })
 }

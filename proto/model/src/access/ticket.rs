@@ -2,7 +2,7 @@
 //!
 //! A ticket is signed by the issuing node, so any member can verify it against the roster without
 //! storing it: it survives an agent restart and costs no write. It expires after [`IDLE_MAX`]
-//! without use, and after [`LASTS_MAX`] at the latest. It becomes invalid immediately if the user
+//! without use, and after [`SESSION_LIFETIME_MAX`] at the latest. It becomes invalid immediately if the user
 //! signs out everywhere, the session is revoked, or a node that signed it or began the session is
 //! removed. The ticket of a login link belongs to a local user and is valid on that host only.
 
@@ -15,7 +15,7 @@ use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
 use serde::{Deserialize, Serialize};
 
 use super::account::Account;
-use super::caller::{Caller, Process, Proof, User};
+use super::caller::{AuthMethod, Caller, Process, User};
 use super::policy::Policy;
 
 /// Session idle timeout. NIST SP 800-63B-4, section 2.2.3, recommends at most one hour.
@@ -26,7 +26,7 @@ pub const IDLE_MAX: Duration = Duration::from_secs(3600);
 pub const COOKIE_NAME: &str = "__Host-peerage";
 
 /// Maximum session lifetime. NIST SP 800-63B-4, section 2.2.3, recommends at most one day.
-pub const LASTS_MAX: Duration = Duration::from_secs(24 * 3600);
+pub const SESSION_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Age at which a ticket is renewed.
 const RENEWED_AFTER: Duration = Duration::from_secs(300);
@@ -100,7 +100,7 @@ pub struct Times {
 impl Times {
     /// Returns the time at which the session expires regardless of activity.
     pub fn ends_ms(&self) -> u64 {
-        self.begun_ms.saturating_add(LASTS_MAX.as_millis() as u64)
+        self.begun_ms.saturating_add(SESSION_LIFETIME_MAX.as_millis() as u64)
     }
 
     /// Returns the time at which the ticket expires unless renewed.
@@ -227,7 +227,7 @@ impl Ticket {
         if let Some(gone) = [&self.signer, &self.first_signer].into_iter().find(is_gone) {
             return Err(TicketError::SignerGone(policy.roster.name_of(gone)));
         }
-        if policy.access.has_ended(&self.session) {
+        if policy.access.is_session_revoked(&self.session) {
             return Err(TicketError::Ended);
         }
         match &self.bearer {
@@ -239,7 +239,7 @@ impl Ticket {
                 if account.generation != *generation {
                     return Err(TicketError::Ended);
                 }
-                let by = Proof::Session { id: self.session, signer: self.signer };
+                let by = AuthMethod::Session { id: self.session, signer: self.signer };
                 Ok(Caller::User(User { id: *id, name: account.name.shown.clone(), by }))
             }
             Bearer::Local { uid, name } if is_ours => {

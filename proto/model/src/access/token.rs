@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::names::{Name, Named};
-use super::place::Place;
-use super::record::{Record, Touch, field};
+use super::record::{AuditStamp, Record, field};
+use super::resource_path::ResourcePath;
 use super::role::RoleRef;
 
 /// Prefix of every token, so that people and secret scanners recognise it.
@@ -20,13 +20,13 @@ pub const TOKEN_PREFIX: &str = "peerage_";
 const SECRET_LEN: usize = 24;
 
 /// Checksum length, in bytes. The checksum distinguishes a mistyped token from a wrong one.
-const SUM_LEN: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 
 /// Maximum number of scopes per token.
 pub const SCOPES_MAX: usize = 16;
 
 /// Granularity with which a token's last use is recorded, in milliseconds (one hour).
-pub const USE_TOLD_EVERY_MS: u64 = 3_600_000;
+pub const LAST_USED_INTERVAL_MS: u64 = 3_600_000;
 
 /// The fields of the record.
 const NAME: &str = "name";
@@ -62,7 +62,7 @@ impl ApiToken {
     /// Returns the string that a client sends.
     pub fn text(&self) -> String {
         let mut bytes = [self.id.as_bytes().as_slice(), &self.secret].concat();
-        bytes.extend(&Sha256::digest(&bytes)[..SUM_LEN]);
+        bytes.extend(&Sha256::digest(&bytes)[..CHECKSUM_LEN]);
         format!("{TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }
 
@@ -76,7 +76,7 @@ impl ApiToken {
         let (id, rest) = bytes.split_first_chunk().ok_or(TokenError::Altered)?;
         let (secret, sum) = rest.split_first_chunk().ok_or(TokenError::Altered)?;
         let whole = Sha256::digest(&bytes[..TokenId::LEN + SECRET_LEN]);
-        match sum == &whole[..SUM_LEN] {
+        match sum == &whole[..CHECKSUM_LEN] {
             true => Ok(Self { id: TokenId(*id), secret: *secret }),
             false => Err(TokenError::Altered),
         }
@@ -103,7 +103,7 @@ pub enum Scope {
     /// All of the user's rights, except inviting nodes and managing permissions.
     All,
     /// The verbs of a role, on a path and below it.
-    Role(RoleRef, Place),
+    Role(RoleRef, ResourcePath),
     /// Reading settings with their secrets.
     Secrets,
 }
@@ -117,7 +117,7 @@ impl Scope {
             "secrets" => Some(Self::Secrets),
             _ => {
                 let (role, place) = text.split_once('@')?;
-                Some(Self::Role(role.parse().ok()?, Place::read(place)?))
+                Some(Self::Role(role.parse().ok()?, ResourcePath::read(place)?))
             }
         }
     }
@@ -159,61 +159,61 @@ pub struct Token {
 
 impl Token {
     pub(super) fn read(id: TokenId, record: &Record) -> Option<Self> {
-        let said = record.value(TOKEN)?;
-        let text = |name: &str| said.get(name).and_then(Value::as_str);
-        let number = |name: &str| said.get(name).and_then(Value::as_u64);
-        let scopes = said.get("scopes").and_then(Value::as_array).into_iter().flatten();
+        let stored = record.value(TOKEN)?;
+        let text = |name: &str| stored.get(name).and_then(Value::as_str);
+        let number = |name: &str| stored.get(name).and_then(Value::as_u64);
+        let scopes = stored.get("scopes").and_then(Value::as_array).into_iter().flatten();
         Some(Self {
             id,
-            name: Name::new(record.text(NAME).unwrap_or_default(), record.since(NAME)),
+            name: Name::new(record.text(NAME).unwrap_or_default(), record.written_at(NAME)),
             user: text("user")?.parse().ok()?,
             hash: text("hash")?.to_owned(),
             scopes: scopes.filter_map(|scope| Scope::read(scope.as_str()?)).collect(),
             made_ms: number("at_ms").unwrap_or(0),
             // Fail closed: an unreadable expiry counts as expired.
-            expires_ms: said.get("expires_ms").map(|at| at.as_u64().unwrap_or(0)),
+            expires_ms: stored.get("expires_ms").map(|at| at.as_u64().unwrap_or(0)),
             used_ms: record.latest(USED),
-            revoked: record.maybe(REVOKED),
+            revoked: record.is_set_by_any(REVOKED),
         })
     }
 
     /// Whether the token is valid at `now_ms`.
-    pub fn holds_at(&self, now_ms: u64) -> bool {
+    pub fn is_valid_at(&self, now_ms: u64) -> bool {
         !self.revoked && self.expires_ms.is_none_or(|expires| now_ms < expires)
     }
 
     /// Whether a use at `now_ms` should be recorded, because the last recorded one is old enough.
-    pub fn use_is_news(&self, now_ms: u64) -> bool {
-        self.used_ms.is_none_or(|used| now_ms >= used.saturating_add(USE_TOLD_EVERY_MS))
+    pub fn should_record_use(&self, now_ms: u64) -> bool {
+        self.used_ms.is_none_or(|used| now_ms >= used.saturating_add(LAST_USED_INTERVAL_MS))
     }
 
     /// Returns the edit that creates a token, for [`Subject::Token`](super::Subject::Token).
-    pub fn making(
+    pub fn create_edit(
         name: &str,
         user: UserId,
         token: &ApiToken,
         scopes: &[Scope],
         expires_ms: Option<u64>,
-        touch: &Touch,
+        touch: &AuditStamp,
     ) -> Edit {
-        let mut said = touch.value();
-        said["user"] = json!(user);
-        said["hash"] = json!(token.hash());
-        said["scopes"] = scopes.iter().map(Scope::to_string).collect();
+        let mut stored = touch.value();
+        stored["user"] = json!(user);
+        stored["hash"] = json!(token.hash());
+        stored["scopes"] = scopes.iter().map(Scope::to_string).collect();
         if let Some(expires_ms) = expires_ms {
-            said["expires_ms"] = json!(expires_ms);
+            stored["expires_ms"] = json!(expires_ms);
         }
-        Edit { set: [(field(NAME), json!(name)), (field(TOKEN), said)].into(), ..Edit::default() }
+        Edit { set: [(field(NAME), json!(name)), (field(TOKEN), stored)].into(), ..Edit::default() }
     }
 
     /// Returns the edit that records a use at `now_ms`.
-    pub fn using(now_ms: u64) -> Edit {
-        let hour = now_ms - now_ms % USE_TOLD_EVERY_MS;
+    pub fn record_use_edit(now_ms: u64) -> Edit {
+        let hour = now_ms - now_ms % LAST_USED_INTERVAL_MS;
         Edit { set: [(field(USED), json!(hour))].into(), ..Edit::default() }
     }
 
     /// Returns the edit that revokes a token.
-    pub fn revoking(touch: &Touch) -> Edit {
+    pub fn revoke_edit(touch: &AuditStamp) -> Edit {
         Edit { set: [(field(REVOKED), touch.value())].into(), ..Edit::default() }
     }
 }
@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_reads_back_and_a_misspelt_one_is_told() {
+    fn token_round_trips_and_typos_are_detected() {
         let token = ApiToken::new(TokenId([7; 16]), [9; SECRET_LEN]);
         let text = token.text();
         assert_eq!(text.len(), 67);

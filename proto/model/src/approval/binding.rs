@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
-use peerage_crdt::{Document, Edit, Field, Path, Replica, SignedChange, Trials};
+use peerage_crdt::{Document, Edit, Field, Path, Replica, SignedChange, TrialMode};
 use peerage_types::sealing::is_sealed;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -58,7 +58,7 @@ impl fmt::Display for Secret {
 pub(super) struct Binding(pub(super) String);
 
 /// A document whose secrets need approval: its section has destination fields.
-pub(super) struct Guarded<'r> {
+pub(super) struct GuardedDocument<'r> {
     path: &'r Path,
     section: &'static Section,
     destination: &'static [&'static str],
@@ -69,15 +69,15 @@ pub(super) struct Guarded<'r> {
     imports: Vec<&'r SignedChange>,
 }
 
-impl<'r> Guarded<'r> {
+impl<'r> GuardedDocument<'r> {
     /// Returns `None` if the document has no destination fields.
     pub(super) fn of(replica: &'r Replica, path: &'r Path) -> Option<Self> {
         let (section, destination) = destination_of(path)?;
         let (mut imported, mut imports) = (BTreeMap::new(), Vec::new());
         if let Some(name) = path.as_str().strip_prefix(CERTS) {
             for (record, document) in replica.documents(&format!("{}{name}", Path::CERT_RECORDS)) {
-                if let Some(slot) = Slot::at(record).filter(|slot| slot.name == name)
-                    && let Some((id, change)) = imported_key::stored(document)
+                if let Some(slot) = Slot::from_path(record).filter(|slot| slot.name == name)
+                    && let Some((id, change)) = imported_key::stored_key(document)
                 {
                     imported.insert(slot, id);
                     imports.push(change);
@@ -101,9 +101,9 @@ impl<'r> Guarded<'r> {
     /// field's current value are always retained.
     pub(super) fn changes(&self) -> impl Iterator<Item = &'r SignedChange> {
         let history = self.document.into_iter().flat_map(Document::history);
-        history
-            .map(|(change, _)| change)
-            .filter(|change| change.remove || change.touched().any(|it| self.is_bound(it.as_str())))
+        history.map(|(change, _)| change).filter(|change| {
+            change.remove || change.touched_fields().any(|it| self.is_bound(it.as_str()))
+        })
     }
 
     /// Returns whether version 0.1 made the latest change to the bindings.
@@ -120,7 +120,7 @@ impl<'r> Guarded<'r> {
         let legacy = Vec::from_iter(self.changes().filter(|change| change.dot.writer.is_legacy()));
         legacy.iter().rev().take(LEGACY_STATES_MAX).any(|change| {
             let stamp = change.stamp().to_string();
-            let state = document.as_of(&stamp, Trials::Over);
+            let state = document.as_of(&stamp, TrialMode::Over);
             state.is_some_and(|fields| self.bindings(&fields).contains_key(binding))
                 && document.forgotten_as_of(&stamp).is_none()
         })

@@ -28,10 +28,10 @@ use peerage_crdt::{Change, Document, Edit, Field, Path, Replica};
 use serde_json::Value;
 
 pub use self::binding::Secret;
-use self::binding::{Binding, Guarded};
+use self::binding::{Binding, GuardedDocument};
 use self::timeline::Timeline;
 pub use self::write::{Author, DeniedError, fit_commit, record_edits};
-use crate::settings::{SECTIONS, in_force};
+use crate::settings::{SECTIONS, last_valid_state};
 
 /// The path prefix of approval records.
 const ROOT: &str = "@approval/";
@@ -70,13 +70,13 @@ pub struct Pending {
 impl Pending {
     /// Returns what awaits approval in a document, or `None` if its secrets may be used.
     pub fn of(replica: &Replica, path: &Path) -> Option<Self> {
-        let guarded = Guarded::of(replica, path)?;
+        let guarded = GuardedDocument::of(replica, path)?;
         let mut destination = fields_in_force(path, guarded.document?);
         let bindings = guarded.bindings(&destination);
         if bindings.is_empty() || guarded.is_legacy() {
             return None;
         }
-        let mut approved = approved(replica, path);
+        let mut approved = approved_bindings(replica, path);
         let unapproved = bindings.iter().filter(|(binding, _)| !approved.contains(*binding));
         let secrets: Vec<Secret> = unapproved.map(|(_, secret)| secret.clone()).collect();
         if secrets.is_empty() {
@@ -98,7 +98,7 @@ impl Pending {
     /// Returns the edit that approves the destination. The caller has checked that the user may
     /// read all [`secrets`](Self::secrets).
     pub fn approve(&self, now_ms: u64) -> Option<(Path, Edit)> {
-        let (path, mut edit) = listing(&self.path, &self.bindings)?;
+        let (path, mut edit) = record_list_edit(&self.path, &self.bindings)?;
         edit.set.insert(field(CONFIRMED), now_ms.into());
         Some((path, edit))
     }
@@ -117,9 +117,9 @@ pub fn check(replica: &Replica, path: &Path) -> Result<(), UnapprovedError> {
 pub fn export(replica: &Replica) -> Vec<(Path, Edit)> {
     let record = |path: &Path| {
         check(replica, path).ok()?;
-        let guarded = Guarded::of(replica, path)?;
+        let guarded = GuardedDocument::of(replica, path)?;
         let bindings = guarded.bindings(&fields_in_force(path, guarded.document?));
-        listing(path, &bindings.into_keys().collect())
+        record_list_edit(path, &bindings.into_keys().collect())
     };
     guarded_paths(replica).filter_map(record).collect()
 }
@@ -145,7 +145,7 @@ fn guarded_paths(replica: &Replica) -> impl Iterator<Item = &Path> {
 
 fn fields_in_force(path: &Path, document: &Document) -> Fields {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-    in_force(path, document).unwrap_or_else(|| stored().collect())
+    last_valid_state(path, document).unwrap_or_else(|| stored().collect())
 }
 
 /// Returns the path of a document's approval record, or `None` if it would be too long. No section
@@ -158,18 +158,18 @@ fn record<'r>(replica: &'r Replica, path: &Path) -> Option<&'r Document> {
     replica.document(&record_path(path)?)
 }
 
-fn approved(replica: &Replica, path: &Path) -> BTreeSet<Binding> {
+fn approved_bindings(replica: &Replica, path: &Path) -> BTreeSet<Binding> {
     let changes = record(replica, path).into_iter().flat_map(|record| record.siblings(APPROVED));
-    changes.flat_map(|change| listed(change)).collect()
+    changes.flat_map(|change| listed_bindings(change)).collect()
 }
 
-fn listed(change: &Change) -> impl Iterator<Item = Binding> {
+fn listed_bindings(change: &Change) -> impl Iterator<Item = Binding> {
     let list = change.set.get(APPROVED).and_then(Value::as_array).into_iter().flatten();
     list.filter_map(|digest| Some(Binding(digest.as_str()?.to_owned())))
 }
 
 /// Returns the edit that makes a record list these bindings, or `None` if there are none.
-fn listing(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
+fn record_list_edit(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
     let path = record_path(path).filter(|_| !bindings.is_empty())?;
     let list = bindings.iter().map(|binding| binding.0.as_str()).collect();
     Some((path, Edit { set: [(field(APPROVED), list)].into(), ..Edit::default() }))

@@ -153,7 +153,7 @@ impl Pair {
 #[test]
 fn binding_digest_is_stable_across_versions() {
     let pair = Pair::new(User::Admin);
-    let bindings = Vec::from_iter(approved(&pair.replicas[1], &path()));
+    let bindings = Vec::from_iter(approved_bindings(&pair.replicas[1], &path()));
     // SHA-256 of ["peerage approval 1","metrics/influx",["field","token",{"$sealed":"00…0.admin"}],
     // {"port":1,"server":"db","type":"influxdb"}]
     assert_eq!(bindings, [Binding("CbMs7iOa53KGVDAoDLvHrJC8tlB2Yy4fRaoBisgU8Us".into())]);
@@ -197,7 +197,7 @@ fn every_state_of_an_administrators_trials_is_approved() {
 }
 
 #[test]
-fn editors_trial_with_her_own_secret_ends_in_an_approved_state() {
+fn editor_trial_with_own_secret_ends_approved() {
     for creator in [User::Admin, User::Legacy] {
         let mut pair = Pair::new(creator);
         assert!(pair.try_for(0, User::Editor, json!({"token": sealed("editor"), "port": 6}), 100));
@@ -209,7 +209,7 @@ fn editors_trial_with_her_own_secret_ends_in_an_approved_state() {
 }
 
 #[test]
-fn concurrent_edits_of_one_field_by_administrators_need_no_approval() {
+fn concurrent_admin_edits_need_no_approval() {
     let mut pair = Pair::new(User::Admin);
     assert!(pair.set(0, User::Admin, json!({"port": 2})));
     assert!(pair.set(1, User::Admin, json!({"port": 3})));
@@ -248,7 +248,7 @@ fn restoring_a_secret_does_not_approve_fields_that_an_editor_planted() {
 }
 
 #[test]
-fn explicit_approval_holds_on_all_nodes_and_ends_with_the_document() {
+fn approval_replicates_and_ends_with_the_document() {
     let mut pair = Pair::pending();
     let pending = Pending::all(&pair.replicas[0], "").pop().unwrap();
     assert_eq!(pending.secrets, [Secret::Field(field("token"))]);
@@ -268,7 +268,7 @@ fn explicit_approval_holds_on_all_nodes_and_ends_with_the_document() {
 }
 
 #[test]
-fn bulk_commit_leaves_room_for_records() {
+fn bulk_commit_reserves_capacity_for_records() {
     let edits = |section: &str| {
         let paths = (0..COMMIT_CHANGES_MAX).map(|n| format!("{section}/n{n}").parse().unwrap());
         let mut edits = Vec::from_iter(paths.map(|path| (path, Edit::default())));
@@ -327,7 +327,7 @@ proptest! {
 
     /// This holds even for writes that skip the check.
     #[test]
-    fn no_history_sends_the_administrators_secret_elsewhere(
+    fn admin_secret_is_never_sent_elsewhere(
         creator in prop::sample::select(vec![User::Admin, User::Legacy]),
         steps in prop::collection::vec(step(), 1..20),
     ) {

@@ -11,7 +11,7 @@ use super::Fields;
 pub(super) struct Timeline<'d> {
     now: Fields,
     /// The fields after all trials have expired.
-    lasting: Fields,
+    permanent: Fields,
     trials: BTreeMap<Field, Trial<'d>>,
 }
 
@@ -32,11 +32,11 @@ impl<'d> Timeline<'d> {
             let fields = tried.fields.into_iter().cloned();
             trials.extend(fields.map(|field| (field, Trial { until_ms, author })));
         }
-        Self { lasting: document.after_trials().unwrap_or_else(|| now.clone()), now, trials }
+        Self { permanent: document.after_trials().unwrap_or_else(|| now.clone()), now, trials }
     }
 
     pub(super) fn apply(&mut self, edit: &Edit, author: &'d str) {
-        let all = self.now.keys().chain(self.lasting.keys()).filter(|_| edit.remove);
+        let all = self.now.keys().chain(self.permanent.keys()).filter(|_| edit.remove);
         let unset: Vec<Field> = all.chain(&edit.unset).cloned().collect();
         let set = edit.set.iter().map(|(field, value)| (field.clone(), Some(value)));
         for (field, value) in unset.into_iter().map(|field| (field, None)).chain(set) {
@@ -44,7 +44,7 @@ impl<'d> Timeline<'d> {
             match edit.until_ms {
                 Some(until_ms) => drop(self.trials.insert(field, Trial { until_ms, author })),
                 None => {
-                    put(&mut self.lasting, &field, value);
+                    put(&mut self.permanent, &field, value);
                     self.trials.remove(&field);
                 }
             }
@@ -57,7 +57,7 @@ impl<'d> Timeline<'d> {
         let later = expiries.into_iter().map(|at_ms| {
             let mut fields = self.now.clone();
             for (field, _) in self.trials.iter().filter(|(_, trial)| trial.until_ms <= at_ms) {
-                put(&mut fields, field, self.lasting.get(field));
+                put(&mut fields, field, self.permanent.get(field));
             }
             fields
         });

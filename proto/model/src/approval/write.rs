@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use peerage_crdt::{COMMIT_CHANGES_MAX, Edit, Field, Path, Replica};
 
-use super::binding::{Binding, Guarded, Secret, destination_of};
+use super::binding::{Binding, GuardedDocument, Secret, destination_of};
 use super::timeline::Timeline;
-use super::{approved, listed, listing, record, record_path};
+use super::{approved_bindings, listed_bindings, record, record_list_edit, record_path};
 use crate::certs::{CERTS, Slot, imported_key};
 
 /// The user who requests a write.
@@ -46,9 +46,9 @@ pub fn record_edits(
     edits: &[(Path, Edit)],
     author: Author<'_>,
 ) -> Result<Vec<(Path, Edit)>, DeniedError> {
-    let imports = edits
-        .iter()
-        .filter_map(|(path, edit)| Some((Slot::at(path)?, imported_key::written(edit)?)));
+    let imports = edits.iter().filter_map(|(path, edit)| {
+        Some((Slot::from_path(path)?, imported_key::key_in_edit(edit)?))
+    });
     let imports: Vec<(Slot, String)> = imports.collect();
     let records = edits.iter().map(|(path, edit)| {
         let name = path.as_str().strip_prefix(CERTS);
@@ -77,20 +77,22 @@ fn record_edit(
     import: Option<&(Slot, String)>,
     author: Author<'_>,
 ) -> Result<Option<(Path, Edit)>, DeniedError> {
-    let Some(mut guarded) = Guarded::of(replica, path) else { return Ok(None) };
+    let Some(mut guarded) = GuardedDocument::of(replica, path) else { return Ok(None) };
     let mut touched = edit.set.keys().chain(&edit.unset);
     if !(edit.remove || import.is_some() || touched.any(|it| guarded.is_bound(it.as_str()))) {
         return Ok(None);
     }
     let mut timeline = Timeline::of(guarded.document);
     let before = guarded.bindings_over(&timeline);
-    let recorded = approved(replica, path);
+    let recorded = approved_bindings(replica, path);
     let valid = if guarded.is_legacy() { &before } else { &recorded };
     let is_pending = !before.is_subset(valid);
     // Whoever took the secrets out of a template may have changed its file meanwhile.
     let was_detached = before.is_empty()
         && (record(replica, path).is_some()
-            || guarded.changes().any(|change| change.touched().any(|it| it.as_str() == "secrets")));
+            || guarded
+                .changes()
+                .any(|change| change.touched_fields().any(|it| it.as_str() == "secrets")));
     timeline.apply(edit, author.name);
     guarded.imported.extend(import.cloned());
 
@@ -136,16 +138,16 @@ fn record_edit(
     if after == recorded {
         return Ok(None);
     }
-    Ok(listing(path, &after).or_else(|| emptying(replica, path)))
+    Ok(record_list_edit(path, &after).or_else(|| clear_record_edit(replica, path)))
 }
 
 fn was_approved(replica: &Replica, path: &Path, binding: &Binding) -> bool {
     let mut history = record(replica, path).into_iter().flat_map(|record| record.history());
-    history.any(|(change, _)| listed(change).any(|it| it == *binding))
+    history.any(|(change, _)| listed_bindings(change).any(|it| it == *binding))
 }
 
 /// Returns the edit that unsets all fields of a record, so that garbage collection can drop it.
-fn emptying(replica: &Replica, path: &Path) -> Option<(Path, Edit)> {
+fn clear_record_edit(replica: &Replica, path: &Path) -> Option<(Path, Edit)> {
     let record = record(replica, path)?;
     let is_set = |name: &&str| record.siblings(name).any(|change| change.set.contains_key(*name));
     let unset = [super::APPROVED, super::CONFIRMED].into_iter().filter(is_set).map(super::field);

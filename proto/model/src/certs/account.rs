@@ -58,7 +58,7 @@ impl Account {
     }
 
     /// Whether a registration or key rollover is still pending.
-    pub fn is_unsettled(&self) -> bool {
+    pub fn has_pending_setup(&self) -> bool {
         !self.deactivated && (self.key.is_none() || self.url.is_none() || self.next_key.is_some())
     }
 }

@@ -50,13 +50,13 @@ pub struct Authority {
 impl Authority {
     /// Returns the name constraints for a new root: the requested ones, private domains and
     /// networks, and the members' names and addresses.
-    pub fn constraints(wished: &[String], roster: &Roster) -> Vec<String> {
+    pub fn constraints(requested: &[String], roster: &Roster) -> Vec<String> {
         let subtree = |text: &str| match text.parse::<IpAddr>() {
             Ok(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
             Err(_) => text.trim_matches('.').to_ascii_lowercase(),
         };
         let usual = ["internal", "localhost"].into_iter().chain(PRIVATE_NETWORKS);
-        let given = usual.chain(wished.iter().map(String::as_str)).map(subtree);
+        let given = usual.chain(requested.iter().map(String::as_str)).map(subtree);
         let given = Self { permitted: given.collect(), ..Self::default() };
         // A name of letters alone may be a top-level domain: a node called `dev` must not permit all of `.dev`.
         let names = roster.current().map(|member| member.given_name.clone());
@@ -83,14 +83,15 @@ impl Authority {
 
     /// Whether `host` is an IP address in one of the [`PRIVATE_NETWORKS`].
     pub(super) fn is_private(host: &str) -> bool {
-        host.parse().is_ok_and(|ip| PRIVATE_NETWORKS.iter().any(|net| is_in(ip, net) == Some(true)))
+        host.parse()
+            .is_ok_and(|ip| PRIVATE_NETWORKS.iter().any(|net| is_in_network(ip, net) == Some(true)))
     }
 
     /// Whether the CA may sign for a DNS name or IP address. During a rotation both roots must
     /// permit it.
     pub fn permits(&self, name: &str) -> bool {
         let covers = |subtree: &String| match name.parse() {
-            Ok(ip) => is_in(ip, subtree).unwrap_or(false),
+            Ok(ip) => is_in_network(ip, subtree).unwrap_or(false),
             Err(_) => name.strip_suffix(subtree).is_some_and(|s| s.is_empty() || s.ends_with('.')),
         };
         [&self.permitted, &self.next_permitted]
@@ -99,7 +100,7 @@ impl Authority {
     }
 }
 
-fn is_in(ip: IpAddr, network: &str) -> Option<bool> {
+fn is_in_network(ip: IpAddr, network: &str) -> Option<bool> {
     let (base, prefix) = network.split_once('/')?;
     let common = match (ip, base.parse().ok()?) {
         (IpAddr::V4(ip), IpAddr::V4(base)) => (ip.to_bits() ^ base.to_bits()).leading_zeros(),

@@ -43,7 +43,7 @@ impl Limit {
     }
 
     /// Describes the limit.
-    pub const fn words(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Orders => "300 orders of an account in 3 hours",
             Self::Domain => "50 new certificates of a domain in 7 days",
@@ -55,7 +55,7 @@ impl Limit {
 
 /// One token taken from a rate limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spent {
+pub struct RateLimitUsage {
     /// The hash of the CA's directory.
     pub ca: u64,
     /// The limit.
@@ -68,10 +68,10 @@ pub struct Spent {
     pub weight: u64,
 }
 
-impl Spent {
+impl RateLimitUsage {
     /// Whether this usage can still affect a bucket. A long queue keeps a domain's bucket empty for
     /// months.
-    pub(super) fn matters(&self, now_ms: u64) -> bool {
+    pub(super) fn is_relevant(&self, now_ms: u64) -> bool {
         let kept = match self.limit {
             Limit::Failures => HOUR_MS,
             Limit::Orders => DAY_MS,
@@ -95,7 +95,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn after(mut all: Vec<&Spent>) -> Self {
+    pub(super) fn replay(mut all: Vec<&RateLimitUsage>) -> Self {
         let mut budget = Self::default();
         all.sort_by_key(|spent| spent.at_ms);
         for spent in all {
@@ -115,7 +115,7 @@ impl Budget {
     }
 
     /// Returns the time at which `count` tokens are available.
-    pub(super) fn free_ms(&self, bucket: &Bucket, count: u64, now_ms: u64) -> u64 {
+    pub(super) fn available_at_ms(&self, bucket: &Bucket, count: u64, now_ms: u64) -> u64 {
         let (size, refill_ms) = bucket.0.bucket();
         if bucket.0 == Limit::Failures {
             let failures = self.failures.get(&bucket.1).into_iter().flatten();
@@ -129,7 +129,8 @@ impl Budget {
     /// Returns the number of tokens available now.
     pub(super) fn left(&self, bucket: &Bucket, now_ms: u64) -> u64 {
         let counts = 1..=bucket.0.bucket().0;
-        counts.take_while(|count| self.free_ms(bucket, *count, now_ms) <= now_ms).count() as u64
+        counts.take_while(|count| self.available_at_ms(bucket, *count, now_ms) <= now_ms).count()
+            as u64
     }
 }
 

@@ -24,21 +24,28 @@ impl Caa {
     ///
     /// # Errors
     /// A message on why the CA will refuse, and what to change.
-    pub fn judge(records: &[Self], name: &str, claim: &Claim, method: &str) -> Result<(), String> {
+    pub fn check_records(
+        records: &[Self],
+        name: &str,
+        claim: &Claim,
+        method: &str,
+    ) -> Result<(), String> {
         let Some(identity) = claim.caa_identities.first() else { return Ok(()) };
-        let is_unknown = |record: &Self| !KNOWN_TAGS.iter().any(|tag| record.has(tag));
+        let is_unknown = |record: &Self| !KNOWN_TAGS.iter().any(|tag| record.has_tag(tag));
         if let Some(Self { tag, .. }) =
             records.iter().find(|one| one.is_critical && is_unknown(one))
         {
             return Err(format!("a critical CAA record has the unknown tag {tag:?}: remove it"));
         }
-        let is_wild = name.starts_with("*.") && records.iter().any(|one| one.has("issuewild"));
+        let is_wild = name.starts_with("*.") && records.iter().any(|one| one.has_tag("issuewild"));
         let tag = if is_wild { "issuewild" } else { "issue" };
         let mut refusal = None;
-        for record in records.iter().filter(|record| record.has(tag)) {
+        for record in records.iter().filter(|record| record.has_tag(tag)) {
             let (issuer, parameters) = record.value.split_once(';').unwrap_or((&record.value, ""));
             if claim.caa_identities.iter().any(|ours| ours.eq_ignore_ascii_case(issuer.trim())) {
-                let Some(why) = objection(parameters, claim, method) else { return Ok(()) };
+                let Some(why) = parameter_violation(parameters, claim, method) else {
+                    return Ok(());
+                };
                 refusal = Some(why);
             }
             refusal.get_or_insert_with(|| {
@@ -48,13 +55,13 @@ impl Caa {
         refusal.map_or(Ok(()), Err)
     }
 
-    fn has(&self, tag: &str) -> bool {
+    fn has_tag(&self, tag: &str) -> bool {
         self.tag.eq_ignore_ascii_case(tag)
     }
 }
 
 /// Returns why the parameters of a record that names this CA forbid the order, if they do.
-fn objection(parameters: &str, claim: &Claim, method: &str) -> Option<String> {
+fn parameter_violation(parameters: &str, claim: &Claim, method: &str) -> Option<String> {
     let (mut accounts, mut methods) = (Vec::new(), Vec::new());
     for parameter in parameters.split(';').filter(|parameter| !parameter.trim().is_empty()) {
         let Some((key, value)) = parameter.split_once('=') else {
@@ -110,17 +117,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_critical_tag_forbids_unless_the_ca_has_no_identity() {
+    fn unknown_critical_tag_forbids_issuance() {
         assert!(allows("a.test", &["new x", "!issue ca.test"]));
         assert!(!allows("a.test", &["!new x", "issue ca.test"]));
-        assert!(Caa::judge(&[record("!new x")], "a.test", &Claim::default(), "dns-01").is_ok());
+        assert!(
+            Caa::check_records(&[record("!new x")], "a.test", &Claim::default(), "dns-01").is_ok()
+        );
     }
 
     fn allows(name: &str, records: &[&str]) -> bool {
         let caa_identities = vec!["ca.test".into()];
         let claim = Claim { account_url: "urn:1".into(), caa_identities, ..Claim::default() };
         let records: Vec<_> = records.iter().map(|text| record(text)).collect();
-        Caa::judge(&records, name, &claim, "dns-01").is_ok()
+        Caa::check_records(&records, name, &claim, "dns-01").is_ok()
     }
 
     /// Parses `TAG VALUE`. A leading `!` marks the record as critical.

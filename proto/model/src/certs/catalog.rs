@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::pause::PAUSES;
 use super::{Account, Authority, DAY_MS, Pauses, Plugin, Record, Shape, Slot, Spec};
-use crate::settings::{in_force, typed};
+use crate::settings::{deserialize_document, last_valid_state};
 
 /// Path prefix of ACME accounts.
 pub const ACCOUNTS: &str = "acme/accounts/";
@@ -63,7 +63,7 @@ pub struct Catalog {
 
 impl Catalog {
     /// Whether `path` is one of the catalog's documents.
-    pub fn reads(path: &Path) -> bool {
+    pub fn is_catalog_path(path: &Path) -> bool {
         let is_below = |root: &&str| path.as_str().starts_with(root);
         [ACCOUNTS, PLUGINS, CERTS, Path::CERT_RECORDS, PAUSES].iter().any(is_below)
             || path.as_str() == AUTHORITY
@@ -73,26 +73,30 @@ impl Catalog {
     pub fn of(replica: &Replica) -> Self {
         let roots = [ACCOUNTS, PLUGINS, CERTS, AUTHORITY, Path::CERT_RECORDS, PAUSES].into_iter();
         let paths = roots.flat_map(|root| replica.documents(root)).map(|(path, _)| path);
-        Self::default().after(replica, paths)
+        Self::default().with_changes(replica, paths)
     }
 
     /// Returns the catalog updated for changes at these paths.
     #[must_use]
-    pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
+    pub fn with_changes<'p>(
+        &self,
+        replica: &Replica,
+        changed: impl Iterator<Item = &'p Path>,
+    ) -> Self {
         let mut catalog = self.clone();
         for path in changed {
             let document = replica.document(path).filter(|document| document.exists());
-            follow(&mut catalog.accounts, ACCOUNTS, path, document);
-            follow(&mut catalog.plugins, PLUGINS, path, document);
-            follow(&mut catalog.specs, CERTS, path, document);
+            update_entry(&mut catalog.accounts, ACCOUNTS, path, document);
+            update_entry(&mut catalog.plugins, PLUGINS, path, document);
+            update_entry(&mut catalog.specs, CERTS, path, document);
             if path.as_str() == AUTHORITY {
-                catalog.ca = document.and_then(|document| setting(path, document));
+                catalog.ca = document.and_then(|document| parse_setting(path, document));
             } else if let Some(account) = path.as_str().strip_prefix(PAUSES) {
                 match document.map(Pauses::read) {
                     Some(pauses) => catalog.pauses.insert(account.into(), pauses.into()),
                     None => catalog.pauses.remove(account),
                 };
-            } else if let Some(slot) = Slot::at(path) {
+            } else if let Some(slot) = Slot::from_path(path) {
                 match document.map(Record::read) {
                     Some(record) => catalog.records.insert(slot.into(), record.into()),
                     None => catalog.records.remove(&slot),
@@ -107,7 +111,7 @@ impl Catalog {
     /// # Errors
     /// A message if it is missing or invalid.
     pub fn account(&self, name: &str) -> Result<&Account, String> {
-        usable(&self.accounts, "account", name)
+        lookup_valid(&self.accounts, "account", name)
     }
 
     /// Returns a plugin.
@@ -115,7 +119,7 @@ impl Catalog {
     /// # Errors
     /// A message if it is missing or invalid.
     pub fn plugin(&self, name: &str) -> Result<&Plugin, String> {
-        usable(&self.plugins, "plugin", name)
+        lookup_valid(&self.plugins, "plugin", name)
     }
 
     /// Returns a certificate spec.
@@ -123,7 +127,7 @@ impl Catalog {
     /// # Errors
     /// A message if it is missing or invalid.
     pub fn spec(&self, name: &str) -> Result<&Spec, String> {
-        usable(&self.specs, "certificate", name)
+        lookup_valid(&self.specs, "certificate", name)
     }
 
     /// Returns the internal CA.
@@ -131,8 +135,7 @@ impl Catalog {
     /// # Errors
     /// A message if it is missing or invalid.
     pub fn authority(&self) -> Result<&Authority, String> {
-        let ca =
-            self.ca.as_ref().ok_or("the cluster has no CA: `peerage ca init` makes one")?;
+        let ca = self.ca.as_ref().ok_or("the cluster has no CA: `peerage ca init` makes one")?;
         ca.value.as_ref().map_err(|why| format!("the cluster's CA cannot be used: {why}"))
     }
 
@@ -174,12 +177,12 @@ impl Catalog {
     }
 }
 
-fn usable<'c, T>(all: &'c Named<T>, kind: &str, name: &str) -> Result<&'c T, String> {
+fn lookup_valid<'c, T>(all: &'c Named<T>, kind: &str, name: &str) -> Result<&'c T, String> {
     let setting = all.get(name).ok_or_else(|| format!("there is no {kind} {name:.80}"))?;
     setting.value.as_ref().map_err(|why| format!("the {kind} {name} cannot be used: {why}"))
 }
 
-fn follow<T: DeserializeOwned>(
+fn update_entry<T: DeserializeOwned>(
     all: &mut Named<T>,
     root: &str,
     path: &Path,
@@ -187,20 +190,21 @@ fn follow<T: DeserializeOwned>(
 ) {
     let is_name = |name: &&str| name.len() <= NAME_BYTES_MAX && !name.contains('/');
     let Some(name) = path.as_str().strip_prefix(root).filter(is_name) else { return };
-    match document.and_then(|document| setting(path, document)) {
+    match document.and_then(|document| parse_setting(path, document)) {
         Some(setting) => all.insert(name.into(), setting),
         None => all.remove(name),
     };
 }
 
-fn setting<T: DeserializeOwned>(path: &Path, document: &Document) -> Option<Arc<Setting<T>>> {
+fn parse_setting<T: DeserializeOwned>(path: &Path, document: &Document) -> Option<Arc<Setting<T>>> {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-    let fields = in_force(path, document).unwrap_or_else(|| stored().collect());
+    let fields = last_valid_state(path, document).unwrap_or_else(|| stored().collect());
     let value = match fields.is_empty() {
         true => Err(format!("it does not fit its section: see `peerage settings get {path}`")),
-        false => {
-            typed(path.as_str(), fields.into_iter().map(|(f, v)| (f.to_string(), v)).collect())
-        }
+        false => deserialize_document(
+            path.as_str(),
+            fields.into_iter().map(|(f, v)| (f.to_string(), v)).collect(),
+        ),
     };
     let stamp = document.stamp()?;
     Some(Arc::new(Setting { value, changed_ms: stamp.at.wall_ms(), writer: stamp.dot.writer.node }))

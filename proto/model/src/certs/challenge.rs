@@ -2,7 +2,7 @@
 //! to serve and check them.
 
 use data_encoding::BASE64URL_NOPAD;
-use peerage_cluster::wire::{StreamKind, cut};
+use peerage_cluster::wire::{StreamKind, truncate_message};
 use peerage_types::codec::{self, DecodeError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -66,7 +66,7 @@ pub fn txt_value(token: &str, thumbprint: &str) -> String {
 /// A request from the ordering node to a member, on a [`StreamKind::Challenge`] stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Question {
+pub enum ChallengeRequest {
     /// Serve http-01 for these hosts. Begins or renews a lease.
     Lease {
         /// Distinguishes the requester's leases.
@@ -98,7 +98,7 @@ pub enum Question {
     },
 }
 
-impl Question {
+impl ChallengeRequest {
     /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
@@ -109,9 +109,9 @@ impl Question {
     /// # Errors
     /// [`DecodeError`] if the input is malformed or has an invalid name or token.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let question: Self = codec::decode(bytes, StreamKind::Challenge.frame_bytes_max())?;
+        let request: Self = codec::decode(bytes, StreamKind::Challenge.frame_bytes_max())?;
         let malformed = || DecodeError::Malformed("a name or a token is out of bounds".into());
-        question.is_bounded().then_some(question).ok_or_else(malformed)
+        request.is_bounded().then_some(request).ok_or_else(malformed)
     }
 
     fn is_bounded(&self) -> bool {
@@ -137,7 +137,7 @@ impl Question {
     }
 }
 
-/// A member's response to a [`Question`].
+/// A member's response to a [`ChallengeRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reply {
@@ -146,7 +146,7 @@ pub enum Reply {
     /// The request was refused, with the reason.
     Refused(String),
     /// The results of a check.
-    Seen(Vec<Sighting>),
+    Seen(Vec<ChallengeObservation>),
 }
 
 impl Reply {
@@ -166,14 +166,15 @@ impl Reply {
     /// Truncates strings to one short line, and keeps at most [`FINDINGS_MAX`] results, failures
     /// first.
     pub fn bounded(mut self) -> Self {
-        let bound = |text: &mut String| *text = cut(text).replace(char::is_control, " ");
+        let bound =
+            |text: &mut String| *text = truncate_message(text).replace(char::is_control, " ");
         match &mut self {
             Self::Done => {}
             Self::Refused(why) => bound(why),
             Self::Seen(sightings) => {
                 sightings.sort_by_key(|one| (one.fault.is_none(), one.is_blind));
                 sightings.truncate(FINDINGS_MAX);
-                for Sighting { name, target, fault, .. } in sightings {
+                for ChallengeObservation { name, target, fault, .. } in sightings {
                     [name, target].into_iter().chain(fault).for_each(bound);
                 }
             }
@@ -184,7 +185,7 @@ impl Reply {
 
 /// A [`Finding`] as reported by a node. The requester adds the node's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sighting {
+pub struct ChallengeObservation {
     /// The name being validated.
     pub name: String,
     /// The target that the node checked.
@@ -200,10 +201,10 @@ pub struct Sighting {
 /// Merges the nodes' results into at most [`FINDINGS_MAX`] findings, failures first.
 ///
 /// A missing route counts as a failure only if no other node could reach the target.
-pub fn findings(seen: &[(String, Sighting)]) -> Vec<Finding> {
-    let finding = |(from, one): &(String, Sighting)| {
-        let Sighting { name, mut target, mut fault, is_blind } = one.clone();
-        let covers = |other: &Sighting| !other.is_blind && other.target == one.target;
+pub fn findings(seen: &[(String, ChallengeObservation)]) -> Vec<Finding> {
+    let finding = |(from, one): &(String, ChallengeObservation)| {
+        let ChallengeObservation { name, mut target, mut fault, is_blind } = one.clone();
+        let covers = |other: &ChallengeObservation| !other.is_blind && other.target == one.target;
         if let Some(why) =
             fault.take_if(|_| is_blind && seen.iter().any(|(_, other)| covers(other)))
         {

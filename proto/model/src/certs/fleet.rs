@@ -11,7 +11,7 @@ use super::{Catalog, MINUTE_MS, SECOND_MS, digest};
 
 /// Grace period after startup for syncing with peers before acting on stored state, in
 /// milliseconds.
-pub(super) const SETTLING_MS: u64 = 3 * SECOND_MS;
+pub(super) const STARTUP_GRACE_MS: u64 = 3 * SECOND_MS;
 
 /// The inputs to all certificate decisions. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone)]
@@ -49,23 +49,25 @@ impl Fleet {
 
     /// Returns when this node should register an account or finish its key rollover, or `None` if
     /// nothing is pending. The node that wrote the account goes first.
-    pub fn settling_ms(&self, account: &str) -> Option<u64> {
+    pub fn account_setup_due_ms(&self, account: &str) -> Option<u64> {
         let setting = self.catalog.accounts.get(account)?;
-        setting.value.as_ref().ok().filter(|account| account.is_unsettled())?;
+        setting.value.as_ref().ok().filter(|account| account.has_pending_setup())?;
         let turns = 1 + self.rank(account) as u64;
         let due_ms = match self.away.get(&setting.writer) {
             _ if setting.writer == self.me => 0,
             Some(since_ms) => since_ms + turns * 5 * SECOND_MS,
             None => setting.changed_ms + turns * MINUTE_MS,
         };
-        Some(due_ms.max(self.started_ms + SETTLING_MS))
+        Some(due_ms.max(self.started_ms + STARTUP_GRACE_MS))
     }
 
     /// Returns the remaining budget at the CA with this directory URL.
     pub(super) fn budget(&self, directory: &str) -> Budget {
         let (all, ca) =
             (self.catalog.records.values().flat_map(|it| &it.spent), digest(&directory));
-        Budget::after(all.filter(|spent| spent.ca == ca && self.is_credible(spent.at_ms)).collect())
+        Budget::replay(
+            all.filter(|spent| spent.ca == ca && self.is_credible(spent.at_ms)).collect(),
+        )
     }
 
     /// Returns the cost of an order, in percent. It is scaled up in a partition, so that each side

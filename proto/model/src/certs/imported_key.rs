@@ -9,7 +9,7 @@ use super::{Issued, Record, Source};
 const ISSUED: &str = "issued";
 
 /// Returns the ID of the current key and a change that stores it, if that key was imported.
-pub(crate) fn stored(record: &Document) -> Option<(String, &SignedChange)> {
+pub(crate) fn stored_key(record: &Document) -> Option<(String, &SignedChange)> {
     let siblings = record.siblings(ISSUED);
     let imported = siblings.filter_map(|change| Some((id_of(change.set.get(ISSUED)?)?, change)));
     let imported: Vec<_> = imported.collect();
@@ -21,7 +21,7 @@ pub(crate) fn stored(record: &Document) -> Option<(String, &SignedChange)> {
 }
 
 /// Returns the id of the key that an edit of a record imports.
-pub(crate) fn written(edit: &Edit) -> Option<String> {
+pub(crate) fn key_in_edit(edit: &Edit) -> Option<String> {
     id_of(edit.set.get(ISSUED)?)
 }
 

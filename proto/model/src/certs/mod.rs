@@ -12,7 +12,6 @@ mod budget;
 mod caa;
 mod catalog;
 pub mod challenge;
-mod duty;
 mod fleet;
 pub(crate) mod imported_key;
 mod pause;
@@ -20,6 +19,7 @@ mod plan;
 mod plugin;
 mod progress;
 mod queue;
+mod reconcile;
 mod record;
 mod renewal;
 mod spec;
@@ -31,18 +31,18 @@ mod tests;
 
 pub use account::{Account, DIRECTORIES, Limits};
 pub use authority::Authority;
-pub use budget::{Bucket, Limit, Spent};
+pub use budget::{Bucket, Limit, RateLimitUsage};
 pub use caa::Caa;
 pub use catalog::{ACCOUNTS, AUTHORITY, CERTS, Catalog, PLUGINS, Setting};
-pub use duty::{Case, Duty, Reason};
 pub use fleet::Fleet;
-pub use pause::{Errand, Pauses};
+pub use pause::{CaRequestKind, Pauses};
 pub use plan::{Cost, Plan};
 pub use plugin::{Challenge, Finding, Method, Plugin, SelfCheck};
-pub use queue::{Hold, Holds, Turn};
+pub use queue::{OrderBlocker, OrderBlockers, QueuedOrder};
+pub use reconcile::{CertCase, NextAction, Reason};
 pub use record::{
-    Deployed, Entry, Issued, Key, Leaf, Material, Order, Outcome, Permit, Record, Revocation, Slot,
-    Source, Step, Trouble, Window,
+    Deployed, Entry, FailedAttempt, Issued, Key, Leaf, Material, Order, Outcome, Permit, Record,
+    Revocation, Slot, Source, Step, Window,
 };
 pub use renewal::retry_delay_ms;
 pub use spec::{Files, Issuer, KeyType, Shape, Spec};

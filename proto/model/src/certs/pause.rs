@@ -21,21 +21,21 @@ pub(super) const PAUSES: &str = "@cert-pause/";
 pub(super) const PAUSE_MAX_MS: u64 = 3 * HOUR_MS;
 
 /// Maximum stored length of the CA's message, in characters.
-const WORDS_MAX: usize = 500;
+const MESSAGE_CHARS_MAX: usize = 500;
 
 /// A kind of background request to a CA that is not part of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Errand {
+pub enum CaRequestKind {
     /// Registering an account, or finishing its key rollover.
     Account,
     /// Querying a certificate's renewal window.
     Window,
 }
 
-impl Errand {
+impl CaRequestKind {
     /// Returns the edit that records a pause of this request kind for an account, starting at
     /// `at_ms`.
-    pub(super) fn pausing(
+    pub(super) fn pause_edit(
         self,
         (account, directory): (&str, &str),
         at_ms: u64,
@@ -43,7 +43,7 @@ impl Errand {
         words: &str,
     ) -> Option<(Path, Edit)> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let words = words.chars().take(WORDS_MAX).collect();
+        let words = words.chars().take(MESSAGE_CHARS_MAX).collect();
         let pause = Pause { ca: digest(&directory), at_ms, wait_ms, words };
         let set = [(self.field().parse().ok()?, json!(pause))].into();
         Some((format!("{PAUSES}{account}").parse().ok()?, Edit { set, ..Edit::default() }))
@@ -75,15 +75,15 @@ struct Pause {
 
 impl Pauses {
     pub(super) fn read(document: &Document) -> Self {
-        let of = |errand: Errand| Pause::deserialize(document.value(errand.field())?).ok();
-        Self { account: of(Errand::Account), window: of(Errand::Window) }
+        let of = |kind: CaRequestKind| Pause::deserialize(document.value(kind.field())?).ok();
+        Self { account: of(CaRequestKind::Account), window: of(CaRequestKind::Window) }
     }
 
     /// Returns the latest pause of a request kind at this CA: start, end and the CA's message.
-    pub(super) fn of(&self, errand: Errand, directory: &str) -> Option<(u64, u64, &str)> {
-        let pause = match errand {
-            Errand::Account => &self.account,
-            Errand::Window => &self.window,
+    pub(super) fn latest(&self, kind: CaRequestKind, directory: &str) -> Option<(u64, u64, &str)> {
+        let pause = match kind {
+            CaRequestKind::Account => &self.account,
+            CaRequestKind::Window => &self.window,
         };
         let Pause { at_ms, wait_ms, words, .. } =
             pause.as_ref().filter(|pause| pause.ca == digest(&directory))?;

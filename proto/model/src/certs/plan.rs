@@ -77,7 +77,7 @@ impl Fleet {
         plan.costs = spec.account().map(|account| self.costs(account, &sets)).unwrap_or_default();
         plan.seconds = plan.costs.iter().map(|cost| cost.seconds).max().unwrap_or(0);
         plan.days = plan.seconds / (DAY_MS / 1000);
-        plan.cheaper = cheaper(spec).filter(|_| plan.seconds > 0 && plan.orders > 1);
+        plan.cheaper = suggest_cheaper(spec).filter(|_| plan.seconds > 0 && plan.orders > 1);
         Ok(plan)
     }
 
@@ -94,7 +94,7 @@ impl Fleet {
         let worst = |limit: Limit| {
             let needs = needs.iter().filter(|(bucket, _)| bucket.0 == limit);
             let (free_ms, bucket, &needed) = needs
-                .map(|(it, needed)| (budget.free_ms(it, *needed, self.now_ms), it, needed))
+                .map(|(it, needed)| (budget.available_at_ms(it, *needed, self.now_ms), it, needed))
                 .max()?;
             let (left, subject) = (budget.left(bucket, self.now_ms), bucket.1.clone());
             let seconds = free_ms.saturating_sub(self.now_ms) / 1000;
@@ -104,7 +104,7 @@ impl Fleet {
     }
 }
 
-fn cheaper(spec: &Spec) -> Option<String> {
+fn suggest_cheaper(spec: &Spec) -> Option<String> {
     let wildcard = |name: &String| match name.split_once('.') {
         Some((first, rest)) if first.contains('{') => format!("*.{rest}"),
         _ => name.clone(),

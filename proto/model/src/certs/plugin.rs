@@ -109,7 +109,7 @@ impl Plugin {
 
     /// Whether a node can order with this plugin. For http-01, other nodes can serve the challenge
     /// on its behalf.
-    pub fn lets_order(&self, node: &NodeId) -> bool {
+    pub fn can_order(&self, node: &NodeId) -> bool {
         self.is_for(node) || !self.disable && !self.is_dns()
     }
 }

@@ -4,20 +4,20 @@ use peerage_types::id::NodeId;
 
 use super::budget::{Bucket, buckets};
 use super::{
-    Case, Deployed, Issued, Key, Leaf, Limit, Limits, Order, Source, Spent, Step, Trouble, digest,
-    retry_delay_ms,
+    CertCase, Deployed, FailedAttempt, Issued, Key, Leaf, Limit, Limits, Order, RateLimitUsage,
+    Source, Step, digest, retry_delay_ms,
 };
 
 /// Maximum number of rate-limit usage entries per record.
 const SPENT_MAX: usize = 256;
 
 /// Maximum stored length of a failure message, in characters.
-const WORDS_MAX: usize = 2000;
+const MESSAGE_CHARS_MAX: usize = 2000;
 
-impl<'f> Case<'f> {
+impl<'f> CertCase<'f> {
     /// Returns the order for a new attempt by this node. It resumes the existing order at the CA if
     /// the subject is unchanged.
-    pub fn queued(&self, key: &Key, attempt: u64) -> Order {
+    pub fn queued_order(&self, key: &Key, attempt: u64) -> Order {
         let (before, subject) = (self.record.order.as_ref(), self.subject(key));
         Order {
             holder: self.fleet.me,
@@ -32,34 +32,35 @@ impl<'f> Case<'f> {
     }
 
     /// Returns the entry for a certificate that was issued at `at_ms` under the current spec.
-    pub fn issued(&self, leaf: Leaf, key: Key, source: Source, at_ms: u64) -> Issued {
+    pub fn issued_entry(&self, leaf: Leaf, key: Key, source: Source, at_ms: u64) -> Issued {
         let (window, before) = (self.record.window.as_ref(), self.record.issued.as_ref());
-        let hurried =
-            before.filter(|it| it.source == source).map_or(0, |it| it.hurried_next(window));
-        let (ordered, fulfils) = (digest(&self.names), self.asked_ms());
+        let hurried = before
+            .filter(|it| it.source == source)
+            .map_or(0, |it| it.next_early_renewal_count(window));
+        let (ordered, fulfils) = (digest(&self.names), self.renewal_requested_ms());
         Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
     }
 
-    /// Returns the entry for an attempt that failed at `at_ms`. `pause_ms` is as in [`Trouble`].
-    pub fn failed(&self, words: &str, at_ms: u64, pause_ms: u64) -> Trouble {
-        let count = self.trouble().map_or(1, |before| before.count.saturating_add(1));
+    /// Returns the entry for an attempt that failed at `at_ms`. `pause_ms` is as in [`FailedAttempt`].
+    pub fn failure_entry(&self, message: &str, at_ms: u64, pause_ms: u64) -> FailedAttempt {
+        let count = self.last_failure().map_or(1, |before| before.count.saturating_add(1));
         // Retries are most frequent around the certificate's expiry.
         let left_ms = self.record.issued.as_ref().map(|it| it.leaf.until_ms.abs_diff(at_ms));
-        Trouble {
-            words: words.chars().take(WORDS_MAX).collect(),
+        FailedAttempt {
+            words: message.chars().take(MESSAGE_CHARS_MAX).collect(),
             count,
             at_ms,
             retry_ms: at_ms + retry_delay_ms(self.spec.retry, count, left_ms),
             pause_ms,
             account: self.spec.account().map(str::to_owned),
-            basis: self.basis(),
+            basis: self.retry_basis(),
             after: self.record.serial().map(str::to_owned),
         }
     }
 
     /// Returns the renewal ID that an order may name as `replaces`. Only the issuing CA and account
     /// know it.
-    pub fn replaced(&self) -> Option<&'f str> {
+    pub fn replaced_renewal_id(&self) -> Option<&'f str> {
         let issued = self.record.issued.as_ref()?;
         let is_same = self.source().is_ok_and(|source| source == issued.source);
         issued
@@ -75,17 +76,17 @@ impl<'f> Case<'f> {
         let (Some(account), Ok(names)) = (self.spec.account(), &self.names) else {
             return Vec::new();
         };
-        let Ok(said) = self.fleet.catalog.account(account) else { return Vec::new() };
+        let Ok(acme_account) = self.fleet.catalog.account(account) else { return Vec::new() };
         let is_in_window =
             |it: &super::Window| (it.from_ms..it.until_ms).contains(&self.fleet.now_ms);
-        let is_free =
-            self.record.window.as_ref().is_some_and(is_in_window) && self.replaced().is_some();
-        if is_free || said.limits() == Limits::None {
+        let is_free = self.record.window.as_ref().is_some_and(is_in_window)
+            && self.replaced_renewal_id().is_some();
+        if is_free || acme_account.limits() == Limits::None {
             return Vec::new();
         }
         let is_renewal = self.record.issued.as_ref().is_some_and(|issued| {
             issued.leaf.names == *names
-                && matches!(&issued.source, Source::Acme { directory, .. } if *directory == said.directory)
+                && matches!(&issued.source, Source::Acme { directory, .. } if *directory == acme_account.directory)
         });
         let is_open = self.record.order.as_ref().is_some_and(|order| order.url.is_some());
         let mut all = buckets(account, names);
@@ -104,28 +105,37 @@ impl<'f> Case<'f> {
     }
 
     /// Returns the record's usage list after charging these buckets.
-    pub fn spent(&self, directory: &str, taken: impl IntoIterator<Item = Bucket>) -> Vec<Spent> {
+    pub fn usage_after(
+        &self,
+        directory: &str,
+        taken: impl IntoIterator<Item = Bucket>,
+    ) -> Vec<RateLimitUsage> {
         let (ca, at_ms, weight) = (digest(&directory), self.fleet.now_ms, self.fleet.weight());
-        let new =
-            taken.into_iter().map(|(limit, subject)| Spent { ca, limit, subject, at_ms, weight });
-        let old = self.record.spent.iter().filter(|spent| spent.matters(at_ms)).cloned();
+        let new = taken.into_iter().map(|(limit, subject)| RateLimitUsage {
+            ca,
+            limit,
+            subject,
+            at_ms,
+            weight,
+        });
+        let old = self.record.spent.iter().filter(|spent| spent.is_relevant(at_ms)).cloned();
         new.chain(old).take(SPENT_MAX).collect()
     }
 
     /// Returns a hash of the current certificate and its deployment target, or `None` if there is
     /// no certificate.
-    pub fn deployment(&self) -> Option<u64> {
+    pub fn deployment_hash(&self) -> Option<u64> {
         let Issued { leaf, at_ms, .. } = self.record.issued.as_ref()?;
         Some(digest(&(&leaf.serial, at_ms, &self.spec.files, self.spec.web)))
     }
 
     /// Returns a node's result of deploying the current certificate, or `None` if it has not tried
     /// yet.
-    pub fn deployed(&self, node: NodeId) -> Option<&'f Deployed> {
+    pub fn deployment_status(&self, node: NodeId) -> Option<&'f Deployed> {
         let deployed = self.fleet.catalog.record(&self.slot.of(Some(node))).deployed.as_ref();
         deployed.filter(|deployed| {
-            Some(deployed.subject) == self.deployment()
-                && (deployed.fault.is_none() || deployed.basis == self.basis())
+            Some(deployed.subject) == self.deployment_hash()
+                && (deployed.fault.is_none() || deployed.basis == self.retry_basis())
         })
     }
 }

@@ -11,15 +11,17 @@ use peerage_crdt::{Edit, Path};
 
 use super::budget::Budget;
 use super::pause::PAUSE_MAX_MS;
-use super::{Case, Errand, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot, Trouble};
+use super::{
+    CaRequestKind, CertCase, FailedAttempt, Fleet, Limit, MINUTE_MS, Record, SECOND_MS, Slot,
+};
 
 /// Maximum number of concurrent orders per account.
 const OPEN_MAX: usize = 16;
 
 /// Number of standbys for the coordinator. Each waits `STANDBY_DELAY_MS` longer than the node
 /// before it.
-const DEPUTIES: usize = 2;
-const DEPUTY_WAITS_MS: u64 = 20 * SECOND_MS;
+const STANDBYS: usize = 2;
+const STANDBY_DELAY_MS: u64 = 20 * SECOND_MS;
 
 /// Maximum time for which a key rollover blocks orders, in milliseconds. A stuck rollover leaves
 /// the old key in use.
@@ -27,18 +29,18 @@ const ROLLOVER_MAX_MS: u64 = 5 * MINUTE_MS;
 
 /// An order that waits for its permit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Turn {
+pub struct QueuedOrder {
     /// The certificate's slot.
     pub slot: Slot,
     /// The attempt ID.
     pub attempt: u64,
     /// What blocks the order, or `None` if it may proceed.
-    pub hold: Option<Hold>,
+    pub hold: Option<OrderBlocker>,
 }
 
 /// Why an order is blocked. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Hold {
+pub enum OrderBlocker {
     /// The account is being registered, or its key is being rolled over.
     Account,
     /// The CA requested a pause until this time, with this message.
@@ -49,7 +51,7 @@ pub enum Hold {
     Busy,
 }
 
-impl Hold {
+impl OrderBlocker {
     /// Returns when the block ends, if known.
     pub fn until_ms(&self) -> Option<u64> {
         match self {
@@ -59,13 +61,13 @@ impl Hold {
     }
 }
 
-impl fmt::Display for Hold {
+impl fmt::Display for OrderBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Account => f.write_str("its account is being registered, or gets a new key"),
-            Self::Paused(_, words) => write!(f, "all orders of its account pause: {words}"),
+            Self::Paused(_, message) => write!(f, "all orders of its account pause: {message}"),
             Self::Limit(_, limit, subject) => {
-                write!(f, "{subject} has reached the limit of {}", limit.words())
+                write!(f, "{subject} has reached the limit of {}", limit.description())
             }
             Self::Busy => f.write_str("other orders go first"),
         }
@@ -73,18 +75,18 @@ impl fmt::Display for Hold {
 }
 
 /// The blocker of each waiting order.
-pub type Holds = BTreeMap<Slot, Hold>;
+pub type OrderBlockers = BTreeMap<Slot, OrderBlocker>;
 
 impl Fleet {
     /// Returns the blocked orders of all accounts.
-    pub fn holds(&self) -> Holds {
+    pub fn blocked_orders(&self) -> OrderBlockers {
         let turns = self.catalog.accounts.keys().flat_map(|account| self.queue(account));
         turns.filter_map(|turn| Some((turn.slot, turn.hold?))).collect()
     }
 
     /// Returns an account's orders that wait for a permit, most urgent first.
-    pub fn queue(&self, account: &str) -> Vec<Turn> {
-        let Ok(said) = self.catalog.account(account) else { return Vec::new() };
+    pub fn queue(&self, account: &str) -> Vec<QueuedOrder> {
+        let Ok(acme_account) = self.catalog.account(account) else { return Vec::new() };
         let (open, mut waiting): (Vec<_>, Vec<_>) =
             self.attempts(account).partition(|case| case.record.permit.is_some());
         if waiting.is_empty() {
@@ -97,20 +99,24 @@ impl Fleet {
         let (pause, open_max) = self.pause(account);
         let is_recent =
             self.catalog.accounts[account].changed_ms.abs_diff(self.now_ms) < ROLLOVER_MAX_MS;
-        let is_held = said.is_unsettled() && (said.url.is_none() || is_recent);
-        let common = is_held.then_some(Hold::Account).or(pause);
+        let is_held = acme_account.has_pending_setup() && (acme_account.url.is_none() || is_recent);
+        let common = is_held.then_some(OrderBlocker::Account).or(pause);
         let mut open_orders = OpenOrders {
-            budget: self.budget(&said.directory),
+            budget: self.budget(&acme_account.directory),
             names: BTreeSet::new(),
-            room: open_max,
+            free_slots: open_max,
         };
         open.iter().for_each(|case| open_orders.add(case));
-        let turn = |case: Case| {
-            let hold = common.clone().or_else(|| open_orders.hold(&case));
+        let turn = |case: CertCase| {
+            let hold = common.clone().or_else(|| open_orders.blocker(&case));
             if hold.is_none() {
                 open_orders.add(&case);
             }
-            Some(Turn { attempt: case.record.order.as_ref()?.attempt?, slot: case.slot, hold })
+            Some(QueuedOrder {
+                attempt: case.record.order.as_ref()?.attempt?,
+                slot: case.slot,
+                hold,
+            })
         };
         waiting.into_iter().filter_map(turn).collect()
     }
@@ -121,7 +127,7 @@ impl Fleet {
     }
 
     /// Returns the account's certificates that have an active or queued attempt.
-    fn attempts(&self, account: &str) -> impl Iterator<Item = Case<'_>> {
+    fn attempts(&self, account: &str) -> impl Iterator<Item = CertCase<'_>> {
         self.catalog.records.iter().filter_map(move |(slot, record)| {
             let order = record.order.as_ref().filter(|order| order.attempt.is_some())?;
             let case = self.case(slot).filter(|case| case.spec.account() == Some(account))?;
@@ -133,7 +139,11 @@ impl Fleet {
     }
 
     /// Returns the failure in a record, if this account's CA caused it.
-    pub(super) fn pause_in<'r>(&self, record: &'r Record, account: &str) -> Option<&'r Trouble> {
+    pub(super) fn pause_in<'r>(
+        &self,
+        record: &'r Record,
+        account: &str,
+    ) -> Option<&'r FailedAttempt> {
         record.trouble.as_ref().filter(|it| {
             it.pause_ms > 0 && it.account.as_deref() == Some(account) && self.is_credible(it.at_ms)
         })
@@ -141,46 +151,50 @@ impl Fleet {
 
     /// Returns the active pause, if any, and the maximum number of open orders. After a pause, a
     /// single order goes first.
-    fn pause(&self, account: &str) -> (Option<Hold>, usize) {
-        let Some((until_ms, words)) = self.pause_of_orders(account) else {
+    fn pause(&self, account: &str) -> (Option<OrderBlocker>, usize) {
+        let Some((until_ms, message)) = self.pause_of_orders(account) else {
             return (None, OPEN_MAX);
         };
         let mut issued = self.records_of(account).filter_map(|record| record.issued.as_ref());
         let open_max = if issued.any(|issued| issued.at_ms > until_ms) { OPEN_MAX } else { 1 };
-        ((until_ms > self.now_ms).then(|| Hold::Paused(until_ms, words.to_owned())), open_max)
+        (
+            (until_ms > self.now_ms).then(|| OrderBlocker::Paused(until_ms, message.to_owned())),
+            open_max,
+        )
     }
 
     /// Returns the remaining pause for a request kind of an account and the CA's message, or `None`
     /// if it may proceed.
-    pub fn pause_of(&self, account: &str, errand: Errand) -> Option<(Duration, &str)> {
+    pub fn pause_of(&self, account: &str, kind: CaRequestKind) -> Option<(Duration, &str)> {
         let directory = &self.catalog.account(account).ok()?.directory;
-        let own = self.catalog.pauses.get(account).and_then(|pauses| pauses.of(errand, directory));
+        let own =
+            self.catalog.pauses.get(account).and_then(|pauses| pauses.latest(kind, directory));
         let own = own.filter(|(at_ms, ..)| self.is_credible(*at_ms));
-        let own = own.map(|(_, until_ms, words)| (until_ms, words));
+        let own = own.map(|(_, until_ms, message)| (until_ms, message));
         // A possibly compromised key must be replaceable even while orders are paused.
-        let of_orders = self.pause_of_orders(account).filter(|_| errand == Errand::Window);
-        let (until_ms, words) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
-        Some((Duration::from_millis(until_ms - self.now_ms), words))
+        let of_orders = self.pause_of_orders(account).filter(|_| kind == CaRequestKind::Window);
+        let (until_ms, message) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
+        Some((Duration::from_millis(until_ms - self.now_ms), message))
     }
 
     /// Returns the edit that records, for all nodes, that the CA asked for a pause of this request
     /// kind.
-    pub fn pausing(
+    pub fn pause_edit(
         &self,
         account: &str,
-        errand: Errand,
+        kind: CaRequestKind,
         wait: Duration,
-        words: &str,
+        message: &str,
     ) -> Option<(Path, Edit)> {
         let directory = &self.catalog.account(account).ok()?.directory;
-        errand.pausing((account, directory), self.now_ms, wait, words)
+        kind.pause_edit((account, directory), self.now_ms, wait, message)
     }
 
     /// Returns the end of the latest pause that an order of this account received, and the CA's
     /// message.
     fn pause_of_orders(&self, account: &str) -> Option<(u64, &str)> {
-        let troubles = self.records_of(account).filter_map(|it| self.pause_in(it, account));
-        troubles.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
+        let failures = self.records_of(account).filter_map(|it| self.pause_in(it, account));
+        failures.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
     }
 
     fn records_of(&self, account: &str) -> impl Iterator<Item = &Record> {
@@ -195,10 +209,10 @@ impl Fleet {
     ///
     /// The coordinator goes first, then its standbys, and finally each node permits its own orders,
     /// because an online coordinator may run an older version or have a full disk.
-    pub fn permitting_ms(&self, rank: usize, slot: &Slot, since_ms: u64) -> Option<u64> {
+    pub fn permit_due_ms(&self, rank: usize, slot: &Slot, since_ms: u64) -> Option<u64> {
         let order = self.catalog.record(slot).order.as_ref();
-        let may = rank <= DEPUTIES || order.is_some_and(|order| order.holder == self.me);
-        may.then(|| since_ms + rank.min(DEPUTIES + 1) as u64 * DEPUTY_WAITS_MS)
+        let may = rank <= STANDBYS || order.is_some_and(|order| order.holder == self.me);
+        may.then(|| since_ms + rank.min(STANDBYS + 1) as u64 * STANDBY_DELAY_MS)
     }
 }
 
@@ -206,31 +220,32 @@ impl Fleet {
 struct OpenOrders {
     budget: Budget,
     names: BTreeSet<String>,
-    room: usize,
+    free_slots: usize,
 }
 
 impl OpenOrders {
-    fn add(&mut self, case: &Case) {
-        self.room = self.room.saturating_sub(1);
+    fn add(&mut self, case: &CertCase) {
+        self.free_slots = self.free_slots.saturating_sub(1);
         self.names.extend(hosts(case));
         for bucket in case.buckets() {
             self.budget.take(bucket, case.fleet.now_ms, case.fleet.weight());
         }
     }
 
-    fn hold(&self, case: &Case) -> Option<Hold> {
-        if self.room == 0 || hosts(case).any(|host| self.names.contains(&host)) {
-            return Some(Hold::Busy);
+    fn blocker(&self, case: &CertCase) -> Option<OrderBlocker> {
+        if self.free_slots == 0 || hosts(case).any(|host| self.names.contains(&host)) {
+            return Some(OrderBlocker::Busy);
         }
         let now_ms = case.fleet.now_ms;
         let buckets = hosts(case).map(|host| (Limit::Failures, host)).chain(case.buckets());
-        let (free_ms, (limit, subject)) =
-            buckets.map(|bucket| (self.budget.free_ms(&bucket, 1, now_ms), bucket)).max()?;
-        (free_ms > now_ms).then_some(Hold::Limit(free_ms, limit, subject))
+        let (free_ms, (limit, subject)) = buckets
+            .map(|bucket| (self.budget.available_at_ms(&bucket, 1, now_ms), bucket))
+            .max()?;
+        (free_ms > now_ms).then_some(OrderBlocker::Limit(free_ms, limit, subject))
     }
 }
 
 /// Returns the names that the CA validates. A wildcard is validated at its base domain.
-fn hosts<'a>(case: &'a Case) -> impl Iterator<Item = String> + 'a {
+fn hosts<'a>(case: &'a CertCase) -> impl Iterator<Item = String> + 'a {
     case.names.iter().flatten().map(|name| name.trim_start_matches("*.").to_owned())
 }

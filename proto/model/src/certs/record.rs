@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Challenge, Finding, KeyType, Spent};
+use super::{Challenge, Finding, KeyType, RateLimitUsage};
 
 /// Identifies one certificate: a spec name and, unless shared, a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -39,7 +39,7 @@ impl Slot {
         path.parse().expect("the name was a short part of a path")
     }
 
-    pub(crate) fn at(path: &Path) -> Option<Self> {
+    pub(crate) fn from_path(path: &Path) -> Option<Self> {
         let rest = path.as_str().strip_prefix(Path::CERT_RECORDS)?;
         let (name, node) = match rest.split_once('/') {
             Some((name, node)) => (name, Some(node.parse().ok()?)),
@@ -73,7 +73,7 @@ pub struct Record {
     /// The coordinator's permit for the order's current attempt.
     pub permit: Option<Permit>,
     /// The latest failure since the last certificate.
-    pub trouble: Option<Trouble>,
+    pub trouble: Option<FailedAttempt>,
     /// The CA's renewal window for the current certificate.
     pub window: Option<Window>,
     /// The latest request to revoke a certificate.
@@ -81,7 +81,7 @@ pub struct Record {
     /// The results of the latest pre-flight check.
     pub findings: Vec<Finding>,
     /// The record's usage of the CA's rate limits.
-    pub spent: Vec<Spent>,
+    pub spent: Vec<RateLimitUsage>,
     /// When a user last requested a renewal.
     pub renew: u64,
     /// When a user last requested a retry.
@@ -101,11 +101,11 @@ pub enum Entry {
     Next(Option<Key>, Material),
     Order(Option<Order>),
     Permit(Permit),
-    Trouble(Option<Trouble>),
+    Trouble(Option<FailedAttempt>),
     Window(Window),
     Revocation(Revocation),
     Findings(Vec<Finding>),
-    Spent(Vec<Spent>),
+    Spent(Vec<RateLimitUsage>),
     Renew(u64),
     Retry(u64),
     Deployed(Deployed),
@@ -128,8 +128,8 @@ impl Record {
             next: next.filter(|next| issued.as_ref().is_none_or(|it| it.key.id != next.id)),
             permit: field::<Option<Permit>>(document, "permit")
                 .filter(|permit| Some(permit.attempt) == attempt),
-            trouble: field::<Option<Trouble>>(document, "trouble")
-                .filter(|trouble| trouble.after == serial),
+            trouble: field::<Option<FailedAttempt>>(document, "trouble")
+                .filter(|failure| failure.after == serial),
             window: field::<Option<Window>>(document, "window").filter(|it| is_current(&it.serial)),
             revocation: field(document, "revocation"),
             findings: field(document, "findings"),
@@ -149,7 +149,7 @@ impl Record {
     }
 
     /// Returns the outcome of the request to revoke the current certificate.
-    pub(super) fn revoked(&self) -> Option<&Outcome> {
+    pub(super) fn revocation_outcome(&self) -> Option<&Outcome> {
         let own = self.revocation.as_ref().filter(|it| Some(it.serial.as_str()) == self.serial());
         own.map(|revocation| &revocation.outcome)
     }
@@ -330,7 +330,7 @@ pub struct Permit {
 
 /// A failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct FailedAttempt {
     /// The error message, including the CA's own.
     pub words: String,
     /// How many attempts have failed in a row.

@@ -35,7 +35,7 @@ impl Issued {
     }
 
     /// Returns the next certificate's [`hurried`](Self::hurried) count, given this one's window.
-    pub(super) fn hurried_next(&self, window: Option<&Window>) -> u32 {
+    pub(super) fn next_early_renewal_count(&self, window: Option<&Window>) -> u32 {
         let is_hurried = window.is_some_and(|window| window.from_ms < self.leaf.at_ms(333));
         if is_hurried { self.hurried.saturating_add(1) } else { 0 }
     }

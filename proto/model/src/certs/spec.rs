@@ -154,7 +154,7 @@ impl Spec {
         for name in self.names.iter().map(String::as_str).chain(implied) {
             match (name.contains('{'), member) {
                 (true, Some(member)) => {
-                    names.extend(self.expanded(name, member).into_iter().filter(permitted));
+                    names.extend(self.expand_name(name, member).into_iter().filter(permitted));
                 }
                 (true, None) => return Err(format!("a shared certificate cannot name {name}")),
                 (false, _) if permitted(&canonical(name)) => drop(names.insert(canonical(name))),
@@ -173,7 +173,7 @@ impl Spec {
         }
     }
 
-    fn expanded(&self, name: &str, member: &Member) -> Vec<String> {
+    fn expand_name(&self, name: &str, member: &Member) -> Vec<String> {
         if name != ADDRESS {
             return vec![canonical(&name.replace(NODE, &member.given_name))];
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_cluster::roster::{Roster, member_path, publishing};
+use peerage_cluster::roster::{Roster, member_path, sealing_key_edit};
 use peerage_crdt::{self as replica, Actor, Edit, Path, Replica};
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
@@ -11,8 +11,8 @@ use peerage_types::time::Now;
 use serde_json::{Value, json};
 
 use super::{
-    CERTS, Case, Catalog, DAY_MS, DIRECTORIES, Entry, Fleet, Issued, Key, KeyType, Leaf, Material,
-    Slot,
+    CERTS, Catalog, CertCase, DAY_MS, DIRECTORIES, Entry, Fleet, Issued, Key, KeyType, Leaf,
+    Material, Slot,
 };
 
 /// Returns the id of the `n`th member.
@@ -21,7 +21,7 @@ pub fn node(n: u8) -> NodeId {
 }
 
 /// Members with an account at Let's Encrypt and a plugin.
-pub struct World {
+pub struct CertFixture {
     pub(super) replica: Replica,
     /// The number of members.
     pub nodes: u8,
@@ -30,7 +30,7 @@ pub struct World {
     pub now_ms: u64,
 }
 
-impl World {
+impl CertFixture {
     /// Creates a cluster with this many members.
     pub fn of(nodes: u8) -> Self {
         let datacenter = DataCenterId::founded(&node(1), 1);
@@ -42,7 +42,7 @@ impl World {
             let (name, path) = (format!("pve-{n}").parse().unwrap(), member_path(&node(n)));
             world.write((path.clone(), Roster::default().admission(&node(n), &name, &[], None, 1)));
             let mut own = new(n);
-            let edits = vec![(path, publishing(own.keyring().own().public(), 1))];
+            let edits = vec![(path, sealing_key_edit(own.keyring().own().public(), 1))];
             let (mut written, _) = own.write_all(edits, Actor::agent(), 2, world.now()).unwrap();
             let _ = world.replica.merge(written.remove(0).change.unwrap(), false, world.now());
         }
@@ -71,7 +71,7 @@ impl World {
     }
 
     /// Defines a certificate with these fields.
-    pub fn want(&mut self, name: &str, fields: Value) -> Slot {
+    pub fn add_spec(&mut self, name: &str, fields: Value) -> Slot {
         let path = format!("{CERTS}{name}");
         self.set(&path, json!({"type": "acme", "account": "main", "plugin": "http"}));
         self.set(&path, fields);
@@ -79,7 +79,7 @@ impl World {
     }
 
     /// Returns the state as the `n`th member sees it.
-    pub fn seen_by(&self, n: u8) -> Fleet {
+    pub fn view_of(&self, n: u8) -> Fleet {
         let (catalog, roster) =
             (Catalog::of(&self.replica).into(), Roster::of(&self.replica).into());
         let away = self.away.clone();
@@ -88,17 +88,17 @@ impl World {
 
     /// Records a certificate that is valid from now for `life_ms`.
     pub fn issue(&mut self, slot: &Slot, life_ms: u64) -> Issued {
-        let (fleet, from_ms) = (self.seen_by(1), self.now_ms);
+        let (fleet, from_ms) = (self.view_of(1), self.now_ms);
         let case = fleet.case(slot).unwrap();
         let (serial, names) = (slot.name.clone(), case.names.clone().unwrap());
         let leaf = Leaf { serial, names, from_ms, until_ms: from_ms + life_ms, ..Leaf::default() };
-        let issued = case.issued(leaf, key(&case), case.source().unwrap(), from_ms);
-        let spent = Entry::Spent(case.spent(DIRECTORIES[0].1, case.buckets()));
+        let issued = case.issued_entry(leaf, key(&case), case.source().unwrap(), from_ms);
+        let spent = Entry::Spent(case.usage_after(DIRECTORIES[0].1, case.buckets()));
         self.record(slot, [Entry::Issued(issued.clone().into(), Material::default()), spent]);
         issued
     }
 }
 
-pub(super) fn key(case: &Case) -> Key {
+pub(super) fn key(case: &CertCase) -> Key {
     Key { id: "key".to_owned(), kind: Some(KeyType::P256), nodes: case.nodes.clone() }
 }

@@ -38,7 +38,7 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
     for SourceStatus { source, health, why, running, .. } in &inventory.sources {
         let may_hide =
             running.map_or(!matches!(health, Health::Ok | Health::Absent), |running| running > 0);
-        plan.unseen.extend(may_hide.then(|| format!("{source} ({}): {why}", health.word())));
+        plan.unseen.extend(may_hide.then(|| format!("{source} ({}): {why}", health.as_str())));
     }
     plan.unseen.dedup();
     plan.stops.sort_by_key(|guest| (guest.kind == Kind::Vm, Reverse(guest.since_ms)));

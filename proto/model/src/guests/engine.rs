@@ -47,7 +47,7 @@ impl Engine {
     ];
 
     /// Returns the name used in commands, paths and files.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Docker => "docker",
             Self::Incus => "incus",
@@ -67,8 +67,8 @@ impl FromStr for Engine {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let word = if text == "lxd" { "incus" } else { text };
-        Self::ALL.into_iter().find(|engine| engine.word() == word).ok_or_else(|| {
-            let all = Self::ALL.map(Self::word).join(", ");
+        Self::ALL.into_iter().find(|engine| engine.as_str() == word).ok_or_else(|| {
+            let all = Self::ALL.map(Self::as_str).join(", ");
             format!("there is no engine \"{text:.40}\"; there are: {all}")
         })
     }
@@ -76,7 +76,7 @@ impl FromStr for Engine {
 
 impl fmt::Display for Engine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -130,7 +130,7 @@ impl Health {
         [Self::Ok, Self::Slow, Self::Denied, Self::Hung, Self::Absent, Self::Failed];
 
     /// Returns the lowercase name.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Slow => "slow",
@@ -142,7 +142,7 @@ impl Health {
     }
 
     /// Whether the engine cannot be queried at all. Its guests may still be running.
-    pub const fn is_unasked(self) -> bool {
+    pub const fn is_unqueryable(self) -> bool {
         matches!(self, Self::Denied | Self::Absent)
     }
 

@@ -7,8 +7,8 @@ use peerage_types::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::guest::{GuestKey, tame};
-use super::inventory::{Delta, Inventory, Signed};
+use super::guest::{GuestKey, sanitize};
+use super::inventory::{Delta, Inventory, SignedInventory};
 
 /// Maximum number of load samples per guest.
 pub const SAMPLES_MAX: usize = 40;
@@ -22,7 +22,7 @@ const MESSAGE_BYTES_MAX: usize = 600;
 /// A guest RPC request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Question {
+pub enum GuestRpcRequest {
     /// Requests the peer's inventory. With `waits` it is a long poll, which returns on a change or
     /// after half a minute. Repeating it acts as a subscription.
     Look {
@@ -38,7 +38,7 @@ pub enum Question {
     /// Asks the peer to store a copy of an inventory.
     Keep {
         /// The inventory of the requester, or of a dead node.
-        inventory: Box<Signed>,
+        inventory: Box<SignedInventory>,
         /// Milliseconds since its node last confirmed it.
         age_ms: u64,
     },
@@ -57,8 +57,8 @@ pub enum Question {
 /// A guest RPC response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
-    /// The response to [`Question::Look`].
+pub enum GuestRpcResponse {
+    /// The response to [`GuestRpcRequest::Look`].
     Seen {
         /// The digest of the current inventory.
         digest: u64,
@@ -69,14 +69,14 @@ pub enum Answer {
         /// The loads, in guest order, or `None` if the requester already has them.
         loads: Option<Vec<Load>>,
     },
-    /// The response to [`Question::Detail`].
+    /// The response to [`GuestRpcRequest::Detail`].
     Detail(Detail),
-    /// The response to [`Question::Keep`] and [`Question::Renew`]: whether that inventory, or a
+    /// The response to [`GuestRpcRequest::Keep`] and [`GuestRpcRequest::Renew`]: whether that inventory, or a
     /// later one, is stored.
     Keeps(bool),
-    /// The response to [`Question::Recall`]: the inventory, and the milliseconds since its node
+    /// The response to [`GuestRpcRequest::Recall`]: the inventory, and the milliseconds since its node
     /// last confirmed it.
-    Recalled(Option<(Box<Signed>, u64)>),
+    Recalled(Option<(Box<SignedInventory>, u64)>),
 }
 
 /// An update to an inventory.
@@ -132,12 +132,12 @@ impl Detail {
     pub fn bounded(mut self) -> Self {
         self.samples.truncate(SAMPLES_MAX);
         self.history.truncate(HISTORY_MAX);
-        self.history.iter_mut().for_each(|moment| tame(&mut moment.message, MESSAGE_BYTES_MAX));
+        self.history.iter_mut().for_each(|moment| sanitize(&mut moment.message, MESSAGE_BYTES_MAX));
         self
     }
 }
 
-impl Question {
+impl GuestRpcRequest {
     /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
@@ -152,7 +152,7 @@ impl Question {
     }
 }
 
-impl Answer {
+impl GuestRpcResponse {
     /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)

@@ -36,7 +36,7 @@ pub enum Kind {
 
 impl Kind {
     /// Returns the lowercase name.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Vm => "vm",
             Self::Container => "container",
@@ -80,7 +80,7 @@ impl State {
     ];
 
     /// Returns the lowercase name.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Running => "running",
             Self::Starting => "starting",
@@ -100,7 +100,7 @@ impl State {
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -220,7 +220,7 @@ pub struct Guest {
     /// The tags stored in the engine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
-    /// The [`machine_mark`] of its UUID.
+    /// The [`machine_id_hash`] of its UUID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<u64>,
     /// Whether the engine deletes the guest when it stops, so that it cannot be restarted.
@@ -268,8 +268,8 @@ impl Guest {
     }
 
     /// Formats the state, with the engine's status string if that differs.
-    pub fn state_in_words(&self) -> String {
-        match self.word.eq_ignore_ascii_case(self.state.word()) {
+    pub fn describe_state(&self) -> String {
+        match self.word.eq_ignore_ascii_case(self.state.as_str()) {
             true => self.state.to_string(),
             false => format!("{}: {}", self.state, self.word),
         }
@@ -291,27 +291,27 @@ impl Guest {
     #[must_use]
     pub fn bounded(mut self) -> Self {
         for part in [&mut self.id, &mut self.name] {
-            tame(part, TEXT_BYTES_MAX);
+            sanitize(part, TEXT_BYTES_MAX);
             if part.contains('/') || part.chars().all(|c| c == '.') {
                 *part = format!("_{}", part.replace('/', "_"));
-                tame(part, TEXT_BYTES_MAX);
+                sanitize(part, TEXT_BYTES_MAX);
             }
         }
-        tame(&mut self.word, WORD_BYTES_MAX);
+        sanitize(&mut self.word, WORD_BYTES_MAX);
         let manager = self.manager.as_mut().map(|manager| &mut manager.name);
-        self.image.iter_mut().chain(manager).for_each(|text| tame(text, TEXT_BYTES_MAX));
+        self.image.iter_mut().chain(manager).for_each(|text| sanitize(text, TEXT_BYTES_MAX));
         self.since_ms = self.since_ms.filter(|ms| *ms <= TIME_MAX_MS);
         self.macs = self.macs.iter().filter_map(|text| mac(text)).collect();
-        self.tags.iter_mut().for_each(|tag| tame(tag, WORD_BYTES_MAX));
-        tidy(&mut self.addresses);
-        tidy(&mut self.macs);
-        tidy(&mut self.tags);
+        self.tags.iter_mut().for_each(|tag| sanitize(tag, WORD_BYTES_MAX));
+        normalize_list(&mut self.addresses);
+        normalize_list(&mut self.macs);
+        normalize_list(&mut self.tags);
         self
     }
 }
 
 /// Removes control characters and truncates to `bytes_max`.
-pub(super) fn tame(text: &mut String, bytes_max: usize) {
+pub(super) fn sanitize(text: &mut String, bytes_max: usize) {
     text.retain(|c| !c.is_control());
     if text.len() > bytes_max {
         let end = (0..=bytes_max).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
@@ -320,7 +320,7 @@ pub(super) fn tame(text: &mut String, bytes_max: usize) {
     }
 }
 
-fn tidy<T: Ord>(list: &mut Vec<T>) {
+fn normalize_list<T: Ord>(list: &mut Vec<T>) {
     list.sort();
     list.dedup();
     list.truncate(LIST_MAX);
@@ -337,7 +337,7 @@ pub fn mac(text: &str) -> Option<String> {
 
 /// Hashes a UUID or machine ID, with or without hyphens, because a machine ID must not be exposed
 /// (machine-id(5)). Returns `None` if the string is not such an ID.
-pub fn machine_mark(uuid: &str) -> Option<u64> {
+pub fn machine_id_hash(uuid: &str) -> Option<u64> {
     let digits = uuid.trim().replace('-', "").to_ascii_lowercase();
     let is_id = digits.len() == 32 && digits.bytes().all(|b| b.is_ascii_hexdigit());
     (is_id && digits.bytes().any(|b| b != b'0')).then(|| hash(format!("guest {digits}").as_bytes()))

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::engine::{Engine, Health, Source, SourceStatus};
-use super::guest::{Guest, GuestKey, Kind, State, hash, mac, tame};
+use super::guest::{Guest, GuestKey, Kind, State, hash, mac, sanitize};
 
 /// Maximum number of guests per node.
 pub const GUESTS_MAX: usize = 2_000;
@@ -32,7 +32,7 @@ pub struct Inventory {
     pub sources: Vec<SourceStatus>,
     /// The host's MAC addresses, used to detect that it is itself a guest of another node.
     pub macs: Vec<String>,
-    /// The host's [`machine_mark`](super::machine_mark), for the same purpose.
+    /// The host's [`machine_id_hash`](super::machine_id_hash), for the same purpose.
     pub machine: Option<u64>,
 }
 
@@ -54,19 +54,19 @@ impl Inventory {
     pub fn bounded(mut self) -> Self {
         self.guests.truncate(GUESTS_MAX);
         self.guests = self.guests.into_iter().map(Guest::bounded).collect();
-        self.guests.sort_by(|a, b| order(a).cmp(&order(b)));
-        self.guests.dedup_by(|a, b| order(a) == order(b));
+        self.guests.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
+        self.guests.dedup_by(|a, b| sort_key(a) == sort_key(b));
         self.guests.shrink_to_fit();
         self.sources.truncate(SOURCES_MAX);
         self.sources.shrink_to_fit();
-        self.sources.iter_mut().for_each(|status| tame(&mut status.why, WHY_BYTES_MAX));
+        self.sources.iter_mut().for_each(|status| sanitize(&mut status.why, WHY_BYTES_MAX));
         self.macs = self.macs.iter().filter_map(|text| mac(text)).take(MACS_MAX).collect();
         self
     }
 
     /// Returns a guest's index in [`guests`](Self::guests).
     pub fn position(&self, engine: Engine, key: &str) -> Option<usize> {
-        self.guests.binary_search_by(|guest| order(guest).cmp(&(engine, key))).ok()
+        self.guests.binary_search_by(|guest| sort_key(guest).cmp(&(engine, key))).ok()
     }
 
     /// Returns the guest with this key.
@@ -109,7 +109,7 @@ impl Inventory {
     }
 
     /// Returns the delta from `before` to this inventory.
-    pub fn since(&self, before: &Self) -> Delta {
+    pub fn delta_since(&self, before: &Self) -> Delta {
         let of = |inventory: &Self, guest: &Guest| inventory.position(guest.engine, guest.key());
         let is_same =
             |guest: &Guest| of(before, guest).is_some_and(|at| before.guests[at] == *guest);
@@ -117,13 +117,13 @@ impl Inventory {
         Delta {
             changed: self.guests.iter().filter(|guest| !is_same(guest)).cloned().collect(),
             gone: gone.map(Guest::full_key).collect(),
-            rest: Some(self.rest()).filter(|rest| *rest != before.rest()),
+            rest: Some(self.without_guests()).filter(|rest| *rest != before.without_guests()),
         }
     }
 
     /// Applies a delta. Applying the delta from `earlier` to `later` to `earlier` gives `later`.
     #[must_use]
-    pub fn after(&self, Delta { mut changed, gone, rest }: Delta) -> Self {
+    pub fn with_delta(&self, Delta { mut changed, gone, rest }: Delta) -> Self {
         let mut stays = vec![true; self.guests.len()];
         let changed_at =
             changed.iter().filter_map(|guest| self.position(guest.engine, guest.key()));
@@ -132,16 +132,16 @@ impl Inventory {
         }
         let kept = self.guests.iter().zip(stays).filter(|(_, stays)| *stays);
         changed.extend(kept.map(|(guest, _)| guest.clone()));
-        Self { guests: changed, ..rest.unwrap_or_else(|| self.rest()) }.bounded()
+        Self { guests: changed, ..rest.unwrap_or_else(|| self.without_guests()) }.bounded()
     }
 
-    fn rest(&self) -> Self {
+    fn without_guests(&self) -> Self {
         let (sources, macs) = (self.sources.clone(), self.macs.clone());
         Self { guests: Vec::new(), sources, macs, machine: self.machine }
     }
 }
 
-fn order(guest: &Guest) -> (Engine, &str) {
+fn sort_key(guest: &Guest) -> (Engine, &str) {
     (guest.engine, guest.key())
 }
 
@@ -183,7 +183,7 @@ impl Summary {
 /// An inventory signed by its node, so that a replica holder can neither alter nor forge it. It is
 /// stored and forwarded as the signed bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Signed {
+pub struct SignedInventory {
     /// The node whose inventory it is.
     pub node: NodeId,
     /// The revision: the node's boot counter, and a counter within that boot.
@@ -196,7 +196,7 @@ pub struct Signed {
     signature: ByteArray<SIGNATURE_LEN>,
 }
 
-impl Signed {
+impl SignedInventory {
     /// Signs this node's own inventory.
     pub fn new(
         key: &Keypair,
@@ -208,14 +208,14 @@ impl Signed {
         let bytes = codec::encode(inventory);
         let (node, digest, signature) = (key.node_id(), hash(&bytes), [0; SIGNATURE_LEN].into());
         let mut signed = Self { node, edition, digest, at_ms, bytes: bytes.into(), signature };
-        signed.signature = key.sign(Domain::Guests, &signed.covered(datacenter)).into();
+        signed.signature = key.sign(Domain::Guests, &signed.signed_payload(datacenter)).into();
         signed
     }
 
     /// Verifies and decodes the inventory. Returns `None` unless its node signed it for this
     /// cluster.
     pub fn open(&self, datacenter: DataCenterId) -> Option<Inventory> {
-        self.node.verify(Domain::Guests, &self.covered(datacenter), &self.signature).ok()?;
+        self.node.verify(Domain::Guests, &self.signed_payload(datacenter), &self.signature).ok()?;
         let read = codec::decode(&self.bytes, StreamKind::Guests.frame_bytes_max());
         read.ok().map(Inventory::bounded)
     }
@@ -225,7 +225,7 @@ impl Signed {
         self.bytes.len()
     }
 
-    fn covered(&self, datacenter: DataCenterId) -> Vec<u8> {
+    fn signed_payload(&self, datacenter: DataCenterId) -> Vec<u8> {
         codec::encode(&(datacenter, self.edition, self.digest, self.at_ms, &self.bytes))
     }
 }

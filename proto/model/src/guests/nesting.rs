@@ -9,7 +9,7 @@ use super::inventory::Inventory;
 
 /// An identifier visible both to the hypervisor and to the system inside the guest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Trait<'i> {
+enum HardwareId<'i> {
     Machine(u64),
     Mac(&'i str),
 }
@@ -18,26 +18,27 @@ enum Trait<'i> {
 /// machine id or MAC address. A member that matches several guests is omitted, and the result has
 /// no cycles.
 pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, GuestKey)> {
-    let mut members: BTreeMap<Trait<'_>, Vec<NodeId>> = BTreeMap::new();
+    let mut members: BTreeMap<HardwareId<'_>, Vec<NodeId>> = BTreeMap::new();
     for (node, inventory) in inventories {
-        for known in traits(inventory.machine, &inventory.macs) {
+        for known in hardware_ids(inventory.machine, &inventory.macs) {
             members.entry(known).or_default().push(*node);
         }
     }
-    let mut fitting: BTreeMap<NodeId, Vec<(NodeId, GuestKey)>> = BTreeMap::new();
+    let mut candidates: BTreeMap<NodeId, Vec<(NodeId, GuestKey)>> = BTreeMap::new();
     for (host, inventory) in inventories {
         for guest in &inventory.guests {
             // Ignore identifiers shared by several members: Docker assigns the same MAC address on
             // every host.
-            let found = traits(guest.machine, &guest.macs).filter_map(|known| members.get(&known));
+            let found =
+                hardware_ids(guest.machine, &guest.macs).filter_map(|known| members.get(&known));
             let member = found.filter(|all| all.len() == 1).map(|all| all[0]).find(|it| it != host);
             if let Some(member) = member {
-                fitting.entry(member).or_default().push((*host, guest.full_key()));
+                candidates.entry(member).or_default().push((*host, guest.full_key()));
             }
         }
     }
     let mut placed: BTreeMap<NodeId, (NodeId, GuestKey)> = BTreeMap::new();
-    for (member, guests) in fitting {
+    for (member, guests) in candidates {
         let Ok([(host, guest)]) = <[_; 1]>::try_from(guests) else { continue };
         let mut above = std::iter::successors(Some(host), |node| Some(placed.get(node)?.0));
         if !above.any(|node| node == member) {
@@ -47,6 +48,6 @@ pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, 
     placed
 }
 
-fn traits(machine: Option<u64>, macs: &[String]) -> impl Iterator<Item = Trait<'_>> {
-    machine.map(Trait::Machine).into_iter().chain(macs.iter().map(|mac| Trait::Mac(mac)))
+fn hardware_ids(machine: Option<u64>, macs: &[String]) -> impl Iterator<Item = HardwareId<'_>> {
+    machine.map(HardwareId::Machine).into_iter().chain(macs.iter().map(|mac| HardwareId::Mac(mac)))
 }

@@ -16,7 +16,7 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 pub const DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
 /// Suffix of the engine's status string for a container terminated by SIGKILL (its exit code).
-const KILLED: &str = "(137)";
+const SIGKILL_SUFFIX: &str = "(137)";
 
 /// A power action on a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,7 +38,7 @@ pub enum Action {
 
 /// The work that an action requires, given the guest's current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Need {
+pub enum PowerRequirement {
     /// A request must be sent to the engine.
     Engine,
     /// The guest is already in the target state.
@@ -49,7 +49,7 @@ pub enum Need {
 
 /// A request to an engine to perform a power action on one guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct PowerOrder {
     /// The engine.
     pub source: Source,
     /// The engine's id for the guest.
@@ -64,10 +64,10 @@ pub struct Order {
     pub timeout_s: Option<u64>,
 }
 
-/// The state of an action when the engine responds to an [`Order`].
+/// The state of an action when the engine responds to an [`PowerOrder`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Taken {
+pub enum PowerOutcome {
     /// The action has completed.
     Done,
     /// The guest did not stop in time, so the engine killed it.
@@ -86,7 +86,7 @@ impl Action {
         [Self::Start, Self::Stop, Self::Restart, Self::Kill, Self::Pause, Self::Resume];
 
     /// Returns the serialized name of the action.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Stop => "stop",
@@ -98,42 +98,42 @@ impl Action {
     }
 
     /// Returns what the action requires for a guest of `engine` in `state`.
-    pub fn need(self, engine: Engine, state: State) -> Need {
+    pub fn need(self, engine: Engine, state: State) -> PowerRequirement {
         match (self, engine, state) {
             (_, Engine::Qemu, _) => {
-                Need::Impossible("no engine manages this QEMU, so it is only shown")
+                PowerRequirement::Impossible("no engine manages this QEMU, so it is only shown")
             }
             (Self::Pause | Self::Resume, Engine::Machined, _) => {
-                Need::Impossible("machined cannot pause a guest")
+                PowerRequirement::Impossible("machined cannot pause a guest")
             }
             (Self::Start | Self::Resume, _, State::Running)
             | (Self::Stop | Self::Kill, _, State::Stopped)
             | (Self::Stop, _, State::Crashed)
-            | (Self::Pause, _, State::Paused) => Need::Nothing,
+            | (Self::Pause, _, State::Paused) => PowerRequirement::Nothing,
             (Self::Start | Self::Stop | Self::Restart, _, State::Paused) => {
-                Need::Impossible("it is paused: resume it first, or kill it")
+                PowerRequirement::Impossible("it is paused: resume it first, or kill it")
             }
             (Self::Restart | Self::Pause | Self::Resume, _, State::Stopped) => {
-                Need::Impossible("it is stopped: start it")
+                PowerRequirement::Impossible("it is stopped: start it")
             }
-            _ => Need::Engine,
+            _ => PowerRequirement::Engine,
         }
     }
 
     /// Returns whether the engine's guest list shows that the action has taken effect. `now` is
     /// `None` if the guest no longer exists.
-    pub fn is_seen(self, before: &Guest, now: Option<&Guest>) -> bool {
+    pub fn has_taken_effect(self, before: &Guest, now: Option<&Guest>) -> bool {
         let Some(now) = now else { return matches!(self, Self::Stop | Self::Kill) };
         // An engine may briefly omit the pid or the start time.
-        let is_anew = now.since_ms.is_some_and(|since| Some(since) > before.since_ms)
+        let has_restarted = now.since_ms.is_some_and(|since| Some(since) > before.since_ms)
             || now.pid.zip(before.pid).is_some_and(|(now, before)| now != before);
         match self {
             // A guest may exit or restart between two polls.
-            Self::Start => now.state == State::Running || (now.state.is_off() && is_anew),
+            Self::Start => now.state == State::Running || (now.state.is_off() && has_restarted),
             Self::Stop | Self::Kill => {
-                now.state.is_off() || (now.state == State::Running && is_anew)
+                now.state.is_off() || (now.state == State::Running && has_restarted)
             }
-            Self::Restart => now.state == State::Running && is_anew,
+            Self::Restart => now.state == State::Running && has_restarted,
             Self::Pause => now.state == State::Paused,
             Self::Resume => now.state == State::Running,
         }
@@ -166,33 +166,33 @@ impl Action {
             (Self::Pause, ..) => "it keeps its memory, and gets no processor time".to_owned(),
             (Self::Resume, ..) => "it gets processor time again".to_owned(),
         };
-        match self.aftermath(guest) {
-            Some(aftermath) => format!("{effect}; {aftermath}"),
+        match self.describe_side_effect(guest) {
+            Some(side_effect) => format!("{effect}; {side_effect}"),
             None => effect,
         }
     }
 
     /// Describes the state of the guest after the engine has performed the action.
-    pub fn outcome(self, taken: Taken, before: &Guest, now: Option<&Guest>) -> String {
-        let mut words = match now {
+    pub fn outcome(self, taken: PowerOutcome, before: &Guest, now: Option<&Guest>) -> String {
+        let mut message = match now {
             None => format!("it has ended, and {} has removed it", before.engine),
-            Some(now) => format!("it is {}", now.state_in_words()),
+            Some(now) => format!("it is {}", now.describe_state()),
         };
-        if taken == Taken::Killed
-            || (self == Self::Stop && now.is_some_and(|it| it.word.ends_with(KILLED)))
+        if taken == PowerOutcome::Killed
+            || (self == Self::Stop && now.is_some_and(|it| it.word.ends_with(SIGKILL_SUFFIX)))
         {
-            words += &format!("; it did not end in time, so {} killed it", before.engine);
+            message += &format!("; it did not end in time, so {} killed it", before.engine);
         }
-        if let Some(aftermath) =
-            now.filter(|now| !now.is_transient).and_then(|now| self.aftermath(now))
+        if let Some(side_effect) =
+            now.filter(|now| !now.is_transient).and_then(|now| self.describe_side_effect(now))
         {
-            words += &format!("; {aftermath}");
+            message += &format!("; {side_effect}");
         }
-        words
+        message
     }
 
     /// Describes what happens automatically after the guest stops, such as a restart or removal.
-    fn aftermath(self, guest: &Guest) -> Option<String> {
+    fn describe_side_effect(self, guest: &Guest) -> Option<String> {
         let manager = guest.manager.as_ref();
         let comes_back = manager.is_some_and(Manager::is_orchestrator)
             || (self == Self::Kill && guest.unit().is_some());
@@ -210,11 +210,11 @@ impl Action {
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-impl Order {
+impl PowerOrder {
     /// Creates the request for `action` on `guest`.
     pub fn new(guest: &Guest, action: Action, timeout: Option<Duration>) -> Self {
         Self {

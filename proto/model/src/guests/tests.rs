@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_swim::overlay::KEPT_MAX;
-use peerage_types::codec::golden::{Sample, holds};
+use peerage_swim::overlay::ACTIVE_VIEW_MAX;
+use peerage_types::codec::golden::{Sample, assert_golden};
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
 use proptest::prelude::*;
@@ -15,15 +15,23 @@ const DOCKER: Source = Source { engine: Engine::Docker, user: None };
 const DATACENTER: DataCenterId = DataCenterId([1; 16]);
 
 #[test]
-fn an_engine_in_trouble_keeps_its_guests_with_the_time_at_which_they_were_last_true() {
-    let mut census = Census::default();
-    census.hear(DOCKER, listed([container("web")]), 1_000);
-    assert!(!census.hear(DOCKER, Report::Unchanged, 6_000));
-    census.hear(DOCKER, Report::Trouble { health: Health::Hung, why: "silent".into() }, 16_000);
-    census.hear(DOCKER, Report::Unchanged, 21_000);
-    census.hear(DOCKER, Report::Trouble { health: Health::Absent, why: "gone".into() }, 26_000);
+fn failing_engine_keeps_its_last_known_guests() {
+    let mut collector = GuestCollector::default();
+    collector.apply_report(DOCKER, list_report([container("web")]), 1_000);
+    assert!(!collector.apply_report(DOCKER, Report::Unchanged, 6_000));
+    collector.apply_report(
+        DOCKER,
+        Report::Trouble { health: Health::Hung, why: "silent".into() },
+        16_000,
+    );
+    collector.apply_report(DOCKER, Report::Unchanged, 21_000);
+    collector.apply_report(
+        DOCKER,
+        Report::Trouble { health: Health::Absent, why: "gone".into() },
+        26_000,
+    );
 
-    let inventory = census.inventory(&BTreeMap::new());
+    let inventory = collector.inventory(&BTreeMap::new());
 
     assert_eq!(inventory.guests, [container("web")]);
     assert_eq!(
@@ -33,75 +41,90 @@ fn an_engine_in_trouble_keeps_its_guests_with_the_time_at_which_they_were_last_t
 }
 
 #[test]
-fn a_container_that_its_unit_removes_stays_as_stopped_also_after_a_restart_of_the_agent() {
+fn container_removed_by_unit_stays_listed_across_restart() {
     let manager = Some(Manager::new(ManagerKind::Systemd, "web.service"));
     let of_unit = |name| Guest { manager: manager.clone(), ..container(name) };
-    let states = |census: &Census| -> Vec<_> {
-        census
+    let states = |collector: &GuestCollector| -> Vec<_> {
+        collector
             .inventory(&BTreeMap::new())
             .guests
             .into_iter()
             .map(|it| (it.name, it.state))
             .collect()
     };
-    let mut census = Census::default();
-    census.hear(DOCKER, listed([of_unit("web"), container("job")]), 0);
-    let mut census = Census::new(census.units().cloned().collect(), Vec::new());
-    census.hear(DOCKER, listed([]), 0);
-    assert_eq!(states(&census), [("web".to_owned(), State::Stopped)]);
+    let mut collector = GuestCollector::default();
+    collector.apply_report(DOCKER, list_report([of_unit("web"), container("job")]), 0);
+    let mut collector = GuestCollector::new(collector.units().cloned().collect(), Vec::new());
+    collector.apply_report(DOCKER, list_report([]), 0);
+    assert_eq!(states(&collector), [("web".to_owned(), State::Stopped)]);
 
-    census.hear(DOCKER, listed([of_unit("renamed")]), 0);
-    assert_eq!(states(&census), [("renamed".to_owned(), State::Running)]);
+    collector.apply_report(DOCKER, list_report([of_unit("renamed")]), 0);
+    assert_eq!(states(&collector), [("renamed".to_owned(), State::Running)]);
 }
 
 #[test]
-fn an_engine_that_hangs_when_the_agent_starts_has_the_guests_of_the_run_before() {
-    let mut census = Census::new(Vec::new(), inventory_of([container("web")]).last_known(5_000));
-    census.hear(DOCKER, Report::Trouble { health: Health::Hung, why: "silent".into() }, 9_000);
-    let inventory = census.inventory(&BTreeMap::new());
+fn engine_hung_at_startup_uses_previous_guests() {
+    let mut collector =
+        GuestCollector::new(Vec::new(), inventory_of([container("web")]).last_known(5_000));
+    collector.apply_report(
+        DOCKER,
+        Report::Trouble { health: Health::Hung, why: "silent".into() },
+        9_000,
+    );
+    let inventory = collector.inventory(&BTreeMap::new());
     assert_eq!(inventory.last_known(10_000), [(container("web"), 5_000)]);
 }
 
 #[test]
-fn the_containers_of_a_user_push_out_no_guest_of_root_and_leave_a_drain_incomplete() {
+fn rootless_containers_cannot_evict_root_guests() {
     let flood = (0..GUESTS_MAX)
         .map(|n| Guest { image: Some("x".repeat(900)), ..container(&format!("{n:x>250}")) });
-    let mut census = Census::default();
-    census.hear(Source { engine: Engine::Podman, user: Some(1000) }, listed(flood), 0);
-    census.hear(Engine::Pve.into(), listed([container("100")]), 0);
+    let mut collector = GuestCollector::default();
+    collector.apply_report(
+        Source { engine: Engine::Podman, user: Some(1000) },
+        list_report(flood),
+        0,
+    );
+    collector.apply_report(Engine::Pve.into(), list_report([container("100")]), 0);
 
-    let inventory = census.inventory(&BTreeMap::new());
+    let inventory = collector.inventory(&BTreeMap::new());
 
     assert!(inventory.position(Engine::Pve, "100").is_some());
     assert!(plan(&inventory).unseen.iter().any(|why| why.contains("left out")));
     let (update, loads) =
         (Update::Whole(inventory), Some(vec![Load(Some(u32::MAX), Some(u64::MAX)); GUESTS_MAX]));
-    assert!(Answer::decode(&Answer::Seen { digest: 1, update, sample: 1, loads }.encode()).is_ok());
+    assert!(
+        GuestRpcResponse::decode(
+            &GuestRpcResponse::Seen { digest: 1, update, sample: 1, loads }.encode()
+        )
+        .is_ok()
+    );
 }
 
 #[test]
-fn a_qemu_that_an_engine_tells_is_listed_once() {
+fn qemu_reported_by_an_engine_is_listed_once() {
     let vm = |engine| Guest {
         machine: Some(7),
         ..Guest::new(engine, "7", "a", Kind::Vm, State::Running, "")
     };
-    let mut census = Census::default();
+    let mut collector = GuestCollector::default();
     for engine in [Engine::Qemu, Engine::Machined] {
-        census.hear(engine.into(), listed([vm(engine)]), 0);
+        collector.apply_report(engine.into(), list_report([vm(engine)]), 0);
     }
-    assert_eq!(census.inventory(&BTreeMap::new()).guests, [vm(Engine::Machined)]);
+    assert_eq!(collector.inventory(&BTreeMap::new()).guests, [vm(Engine::Machined)]);
 }
 
 #[test]
-fn an_inventory_opens_only_as_its_node_has_signed_it_for_this_data_center() {
+fn inventory_signature_binds_node_and_cluster() {
     let inventory = inventory_of([container("web")]);
-    let signed = Signed::new(&Keypair::from_seed([1; 32]), DATACENTER, (3, 4), 5, &inventory);
+    let signed =
+        SignedInventory::new(&Keypair::from_seed([1; 32]), DATACENTER, (3, 4), 5, &inventory);
     assert_eq!(
         (signed.open(DATACENTER), signed.digest),
         (Some(inventory.clone()), inventory.digest())
     );
     assert_eq!(signed.open(DataCenterId([2; 16])), None);
-    let forgeries: [fn(&mut Signed); 3] = [
+    let forgeries: [fn(&mut SignedInventory); 3] = [
         |it| it.edition.1 += 1,
         |it| it.at_ms += 1,
         |it| it.node = Keypair::from_seed([2; 32]).node_id(),
@@ -114,50 +137,55 @@ fn an_inventory_opens_only_as_its_node_has_signed_it_for_this_data_center() {
 }
 
 #[test]
-fn a_keeper_is_sent_changes_at_most_every_half_minute_and_is_asked_when_it_has_started_anew() {
+fn offers_are_rate_limited_and_renewed_after_restart() {
     let (me, mut alive) = (node(0), (1..=9).map(|n| (node(n), 1)).collect::<BTreeMap<_, _>>());
-    let mut keeping = Keeping::new(me);
+    let mut keeping = InventoryPlacement::new(me);
     let mut round = |second: u64, digest: u64, alive: &BTreeMap<NodeId, u64>| {
         let now = Duration::from_secs(second);
-        let offers = keeping.offers(now, &[Holding { node: me, digest }], alive);
-        offers.iter().for_each(|offer| keeping.settle(now, *offer, Some(true)));
+        let offers = keeping.offers(now, &[HeldInventory { node: me, digest }], alive);
+        offers.iter().for_each(|offer| keeping.on_offer_result(now, *offer, Some(true)));
         offers
     };
     let sent: usize = (0..600).map(|second| round(second, second, &alive).len()).sum();
-    assert!((20 * KEEPERS..=24 * KEEPERS).contains(&sent), "{sent}");
-    assert_eq!((round(700, 1, &alive).len(), round(701, 1, &alive).len()), (KEEPERS, 0));
+    assert!((20 * REPLICA_COUNT..=24 * REPLICA_COUNT).contains(&sent), "{sent}");
+    assert_eq!((round(700, 1, &alive).len(), round(701, 1, &alive).len()), (REPLICA_COUNT, 0));
 
-    let ranked = keepers(me, alive.keys().copied(), ASKED);
+    let ranked = replica_holders(me, alive.keys().copied(), QUERY_FANOUT);
     alive.remove(&ranked[0]);
     alive.insert(ranked[1], 2);
 
-    let told: Vec<_> =
+    let sent_offers: Vec<_> =
         round(702, 1, &alive).iter().map(|offer| (offer.to, offer.is_whole)).collect();
-    assert_eq!(told, [(ranked[1], false), (ranked[KEEPERS], true)]);
+    assert_eq!(sent_offers, [(ranked[1], false), (ranked[REPLICA_COUNT], true)]);
 }
 
 #[test]
-fn only_among_many_members_the_first_offers_wait_and_not_all_for_the_same_time() {
+fn first_offer_is_jittered_only_in_large_clusters() {
     let mut rng = StdRng::seed_from_u64(1);
-    assert_eq!(first_wait(KEPT_MAX, &mut rng), Duration::ZERO);
-    let waits = Vec::from_iter((0..100).map(|_| first_wait(KEPT_MAX + 1, &mut rng).as_secs()));
+    assert_eq!(first_wait(ACTIVE_VIEW_MAX, &mut rng), Duration::ZERO);
+    let waits =
+        Vec::from_iter((0..100).map(|_| first_wait(ACTIVE_VIEW_MAX + 1, &mut rng).as_secs()));
     let (least, most) = (*waits.iter().min().unwrap(), *waits.iter().max().unwrap());
     assert!((10..15).contains(&least) && (35..40).contains(&most), "{least} to {most} s");
 }
 
 #[test]
-fn a_keeper_offers_the_inventory_of_another_node_only_while_that_is_dead() {
+fn holder_offers_foreign_inventory_only_while_owner_is_dead() {
     let mut alive: BTreeMap<_, _> = (0..9).map(|n| (node(n), 1)).collect();
-    let me = keepers(node(0), alive.keys().copied(), 1)[0];
+    let me = replica_holders(node(0), alive.keys().copied(), 1)[0];
     alive.remove(&me);
-    let (mut keeping, held) = (Keeping::new(me), [Holding { node: node(0), digest: 7 }]);
+    let (mut keeping, held) =
+        (InventoryPlacement::new(me), [HeldInventory { node: node(0), digest: 7 }]);
     assert_eq!(keeping.offers(Duration::ZERO, &held, &alive), []);
 
     alive.remove(&node(0));
     let asked = keeping.offers(Duration::ZERO, &held, &alive);
-    keeping.settle(Duration::ZERO, asked[0], Some(false));
+    keeping.on_offer_result(Duration::ZERO, asked[0], Some(false));
 
-    assert!(asked.len() == KEEPERS - 1 && asked.iter().all(|offer| !offer.is_whole), "{asked:?}");
+    assert!(
+        asked.len() == REPLICA_COUNT - 1 && asked.iter().all(|offer| !offer.is_whole),
+        "{asked:?}"
+    );
     assert_eq!(
         keeping.offers(Duration::ZERO, &held, &alive),
         [Offer { is_whole: true, ..asked[0] }]
@@ -165,20 +193,22 @@ fn a_keeper_offers_the_inventory_of_another_node_only_while_that_is_dead() {
 }
 
 #[test]
-fn a_member_hangs_under_the_one_guest_that_it_is_and_never_under_itself() {
+fn nested_member_matches_one_guest_without_cycles() {
     let with = |name, mac: &str| Guest { macs: vec![mac.to_owned()], ..container(name) };
     let host = |mac: &str, guests: Vec<Guest>| Inventory {
         macs: vec![mac.to_owned()],
         guests,
         ..Inventory::default()
     };
-    let vm =
-        Guest { machine: machine_mark("0123ABCD-0000-4000-8000-00000000000F"), ..container("vm") };
+    let vm = Guest {
+        machine: machine_id_hash("0123ABCD-0000-4000-8000-00000000000F"),
+        ..container("vm")
+    };
     let all = [
         host("a", vec![with("b", "b"), with("twin", "d"), vm]),
         host("b", vec![with("a", "a"), with("twin", "d")]),
         Inventory {
-            machine: machine_mark("0123abcd00004000800000000000000f\n"),
+            machine: machine_id_hash("0123abcd00004000800000000000000f\n"),
             ..Inventory::default()
         },
         host("d", vec![]),
@@ -192,7 +222,7 @@ fn a_member_hangs_under_the_one_guest_that_it_is_and_never_under_itself() {
 }
 
 #[test]
-fn a_drain_stops_containers_before_vms_and_leaves_what_could_not_come_back() {
+fn drain_stops_containers_first_and_skips_transient_guests() {
     let since = |name, ms| Guest { since_ms: Some(ms), ..container(name) };
     let inventory = inventory_of([
         Guest { kind: Kind::Vm, ..since("vm", 9) },
@@ -209,10 +239,11 @@ fn a_drain_stops_containers_before_vms_and_leaves_what_could_not_come_back() {
 }
 
 #[test]
-fn a_stop_that_the_engine_has_made_a_kill_says_so() {
+fn stop_escalated_to_kill_is_reported() {
     let after =
         |word: &str| Guest { state: State::Stopped, word: word.to_owned(), ..container("web") };
-    let outcome = |word| Action::Stop.outcome(Taken::Done, &container("web"), Some(&after(word)));
+    let outcome =
+        |word| Action::Stop.outcome(PowerOutcome::Done, &container("web"), Some(&after(word)));
     assert!(
         outcome("exited (137)").ends_with("so docker killed it")
             && !outcome("exited (0)").contains("kill")
@@ -220,7 +251,7 @@ fn a_stop_that_the_engine_has_made_a_kill_says_so() {
 }
 
 #[test]
-fn what_a_newer_version_tells_of_a_guest_is_read() {
+fn inventory_from_newer_version_decodes() {
     let newer = serde_json::json!({"guests": [
         {"engine": "firecracker", "id": "1", "name": "a", "kind": "microvm", "state": "migrating", "word": "", "gpu": 1},
     ], "racks": 2});
@@ -231,35 +262,46 @@ fn what_a_newer_version_tells_of_a_guest_is_read() {
 }
 
 #[test]
-fn the_bytes_on_the_wire_and_on_the_disk_stay_as_they_are() {
+fn wire_and_disk_formats_match_golden_file() {
     let inventory = inventory_of([Guest {
         addresses: vec![[10, 0, 0, 1].into()],
         since_ms: Some(7),
         ..container("web")
     }]);
-    let signed =
-        Box::new(Signed::new(&Keypair::from_seed([1; 32]), DATACENTER, (3, 4), 5, &inventory));
-    let update = Update::Delta(inventory.since(&inventory_of([container("db")])));
-    let question = |name, question| Sample::of(name, question, Question::encode, Question::decode);
-    let seen =
-        Answer::Seen { digest: 1, update, sample: 2, loads: Some(vec![Load(Some(3), None)]) };
+    let signed = Box::new(SignedInventory::new(
+        &Keypair::from_seed([1; 32]),
+        DATACENTER,
+        (3, 4),
+        5,
+        &inventory,
+    ));
+    let update = Update::Delta(inventory.delta_since(&inventory_of([container("db")])));
+    let question = |name, question| {
+        Sample::of(name, question, GuestRpcRequest::encode, GuestRpcRequest::decode)
+    };
+    let seen = GuestRpcResponse::Seen {
+        digest: 1,
+        update,
+        sample: 2,
+        loads: Some(vec![Load(Some(3), None)]),
+    };
     let samples = [
-        question("look", Question::Look { digest: Some(1), sample: 2, waits: true }),
-        question("keep", Question::Keep { inventory: signed, age_ms: 6 }),
-        question("renew", Question::Renew { node: node(1), digest: 2 }),
-        Sample::of("seen", seen, Answer::encode, Answer::decode),
+        question("look", GuestRpcRequest::Look { digest: Some(1), sample: 2, waits: true }),
+        question("keep", GuestRpcRequest::Keep { inventory: signed, age_ms: 6 }),
+        question("renew", GuestRpcRequest::Renew { node: node(1), digest: 2 }),
+        Sample::of("seen", seen, GuestRpcResponse::encode, GuestRpcResponse::decode),
     ];
-    holds(include_str!("golden.txt"), &samples);
+    assert_golden(include_str!("golden.txt"), &samples);
 }
 
 proptest! {
     #[test]
-    fn a_delta_makes_the_later_inventory_of_the_earlier(earlier in any_inventory(), later in any_inventory()) {
-        prop_assert_eq!(earlier.after(later.since(&earlier)), later);
+    fn applying_delta_yields_later_inventory(earlier in any_inventory(), later in any_inventory()) {
+        prop_assert_eq!(earlier.with_delta(later.delta_since(&earlier)), later);
     }
 
     #[test]
-    fn any_name_becomes_one_part_of_a_path_and_stays_so(name in ".{0,300}") {
+    fn any_name_normalizes_to_one_path_segment(name in ".{0,300}") {
         let once = inventory_of([container(&name)]);
         let key = once.guests[0].key();
         prop_assert!(!key.contains('/') && !key.trim_matches('.').is_empty() && key.len() <= 255);
@@ -278,7 +320,7 @@ fn container(name: &str) -> Guest {
     Guest::new(Engine::Docker, name, name, Kind::Container, State::Running, "running")
 }
 
-fn listed(guests: impl IntoIterator<Item = Guest>) -> Report {
+fn list_report(guests: impl IntoIterator<Item = Guest>) -> Report {
     Report::Listed { guests: guests.into_iter().collect(), is_slow: false }
 }
 

@@ -46,7 +46,7 @@ impl Matcher {
         if self.match_field.len() > CONDITIONS_MAX {
             return Err(format!("a matcher has at most {CONDITIONS_MAX} conditions"));
         }
-        match self.match_field.iter().find(|one| field(&one.field).is_none()) {
+        match self.match_field.iter().find(|one| field_getter(&one.field).is_none()) {
             None => Ok(self),
             Some(Condition { field, .. }) => {
                 let known = FIELDS.map(|(name, _)| name).join(", ");
@@ -60,7 +60,9 @@ impl Matcher {
     pub fn matches(&self, one: &Notification) -> bool {
         let severities = Some(&self.match_severity).filter(|named| !named.is_empty());
         let by_severity = severities.map(|named| named.contains(&one.severity));
-        let holds = |wish: &Condition| field(&wish.field).is_some_and(|read| wish.holds(read(one)));
+        let holds = |condition: &Condition| {
+            field_getter(&condition.field).is_some_and(|read| condition.matches(read(one)))
+        };
         let mut held = by_severity.into_iter().chain(self.match_field.iter().map(holds)).peekable();
         let matches = match self.mode {
             Mode::All => held.all(|holds| holds),
@@ -70,6 +72,6 @@ impl Matcher {
     }
 }
 
-fn field(name: &str) -> Option<Field> {
+fn field_getter(name: &str) -> Option<Field> {
     FIELDS.into_iter().find(|(known, _)| *known == name).map(|(_, read)| read)
 }

@@ -4,19 +4,19 @@
 //! was delivered. Only one node at a time sends to a target ([`Outbox`]). An event seen by all
 //! nodes is therefore normally delivered once, and at least once as long as any witness is alive.
 
+mod dedup;
 mod matcher;
 mod outbox;
 mod target;
-mod witness;
 
 use peerage_cluster::wire::StreamKind;
 use peerage_types::codec::{self, DecodeError};
 use serde::{Deserialize, Serialize};
 
+pub use dedup::{Deduplicator, is_expected_in_maintenance};
 pub use matcher::Matcher;
-pub use outbox::{Outbox, Step, ranked};
-pub use target::{Gotify, Letter, Mail, Security, Smtp, Target, Webhook};
-pub use witness::{Witness, is_expected_in_maintenance};
+pub use outbox::{Outbox, Step, rank_senders};
+pub use target::{Gotify, Mail, NotificationMessage, Security, Smtp, Target, Webhook};
 
 /// The section of the settings that holds targets and matchers.
 pub const SECTION: &str = "notify/";
@@ -43,7 +43,7 @@ pub enum Severity {
 
 impl Severity {
     /// Returns the name used in matchers and messages.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Info => "info",
             Self::Notice => "notice",
@@ -68,15 +68,16 @@ pub struct EventId {
 impl EventId {
     /// Maximum difference between two nodes' timestamps for one event, in seconds. Larger clock
     /// skew causes duplicates.
-    const APART_S: u64 = 10;
+    const DEDUP_WINDOW_S: u64 = 10;
 
     /// The id of a notification that no other node sees, such as a test.
     pub const NONE: Self = Self { hash: 0, at_s: 0 };
 
     /// Returns the range of ids that other nodes may have assigned to the same event.
-    fn alike(self) -> std::ops::RangeInclusive<Self> {
+    fn dedup_range(self) -> std::ops::RangeInclusive<Self> {
         let at = |at_s| Self { at_s, ..self };
-        at(self.at_s.saturating_sub(Self::APART_S))..=at(self.at_s.saturating_add(Self::APART_S))
+        at(self.at_s.saturating_sub(Self::DEDUP_WINDOW_S))
+            ..=at(self.at_s.saturating_add(Self::DEDUP_WINDOW_S))
     }
 }
 
@@ -101,7 +102,7 @@ pub struct Notification {
 
 impl Notification {
     /// Strips control characters from each string and truncates it to the length limit.
-    fn bounded(mut self) -> Self {
+    fn sanitize(mut self) -> Self {
         for text in [&mut self.kind, &mut self.node, &mut self.path, &mut self.message] {
             let mut bytes = 0;
             text.retain(|c| {

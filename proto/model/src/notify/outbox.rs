@@ -2,7 +2,7 @@
 //!
 //! For each target, all nodes rank the live members identically (rendezvous hashing; Thaler,
 //! Ravishankar: "Using Name-Based Mappings to Increase Hit Rates", 1998). A node offers its pending
-//! notifications to the top-ranked member, and fails over to the next after [`TURN`] without
+//! notifications to the top-ranked member, and fails over to the next after [`FAILOVER_TIMEOUT`] without
 //! progress. The sender makes one attempt per offer and broadcasts what was delivered. It discards
 //! failed notifications, so a target that recovers receives the backlog from a single node.
 
@@ -12,21 +12,21 @@ use std::time::Duration;
 use peerage_types::id::NodeId;
 use peerage_types::time::Now;
 
-use super::witness::hash;
+use super::dedup::hash;
 use super::{EventId, Notification};
 
 /// Batching delay, so that notifications with a common cause go into one mail.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Interval at which a node offers its pending notifications again.
 const OFFER_EVERY: Duration = Duration::from_secs(10);
 
 /// Time without progress after which the next member takes over as sender.
-pub(super) const TURN: Duration = Duration::from_secs(30);
+pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Cooldown after a failed send, during which offers are ignored: every node offers the same
 /// notifications.
-const REST: Duration = Duration::from_secs(5);
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// Maximum number of pending notifications, followed by their maximum age. The oldest are dropped
 /// first.
@@ -40,13 +40,13 @@ const STUCK_MS: u64 = 15 * 60 * 1000;
 /// Maximum number of notifications per offer, followed by the maximum that a sender queues from all
 /// nodes.
 pub(super) const OFFER_MAX: usize = 32;
-const TAKEN_MAX: usize = 256;
+const ACCEPTED_MAX: usize = 256;
 
 /// Maximum number of delivered event ids that a node remembers.
 pub(super) const SENT_MAX: usize = 4096;
 
 /// Returns the nodes in the order in which they act as sender for `target`.
-pub fn ranked(target: &str, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+pub fn rank_senders(target: &str, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let mut nodes = Vec::from_iter(nodes);
     nodes.sort_by_cached_key(|node| hash(&[target.as_bytes(), node.as_bytes()]));
     nodes
@@ -58,7 +58,7 @@ pub enum Step {
     /// Ask this member to send these notifications.
     Offer(NodeId, Vec<Notification>),
     /// Send these notifications, each paired with the node that observed it, then call
-    /// [`Outbox::tried`].
+    /// [`Outbox::on_send_result`].
     Send(Vec<(NodeId, Notification)>),
 }
 
@@ -69,21 +69,21 @@ pub struct Outbox {
     /// Events observed by this node and not yet delivered, oldest first.
     waiting: VecDeque<Notification>,
     /// The `down` events that this node observed while it could reach no other member.
-    doubted: BTreeSet<EventId>,
+    unreliable_downs: BTreeSet<EventId>,
     /// The current sender's index in the ranking, and when its turn ends.
     turn: usize,
     turn_ends: Duration,
     next_offer: Duration,
     offers_newest: bool,
     /// Notifications that this node has accepted for sending.
-    taken: Vec<(NodeId, Notification)>,
+    accepted: Vec<(NodeId, Notification)>,
     is_sending: bool,
-    rests_until: Duration,
+    cooldown_until: Duration,
     /// Delivered events, each with whether this node sent it. `order` has the same ids, oldest
     /// first.
     sent: BTreeMap<EventId, bool>,
     order: VecDeque<EventId>,
-    given_up: u64,
+    dropped: u64,
 }
 
 impl Outbox {
@@ -92,40 +92,40 @@ impl Outbox {
         Self {
             me,
             waiting: VecDeque::new(),
-            doubted: BTreeSet::new(),
+            unreliable_downs: BTreeSet::new(),
             turn: 0,
             turn_ends: Duration::ZERO,
             next_offer: Duration::ZERO,
             offers_newest: false,
-            taken: Vec::new(),
+            accepted: Vec::new(),
             is_sending: false,
-            rests_until: Duration::ZERO,
+            cooldown_until: Duration::ZERO,
             sent: BTreeMap::new(),
             order: VecDeque::new(),
-            given_up: 0,
+            dropped: 0,
         }
     }
 
     /// Queues an event observed by this node until it is delivered.
-    pub fn keep(&mut self, notification: Notification, now: Now) {
-        if is_among(&self.sent, notification.id) {
+    pub fn enqueue(&mut self, notification: Notification, now: Now) {
+        if is_delivered(&self.sent, notification.id) {
             return;
         }
         if self.waiting.is_empty() {
             self.turn = 0;
-            self.begin_turn(now.mono + GATHER);
+            self.begin_turn(now.mono + BATCH_DELAY);
         }
         self.waiting.push_back(notification);
         if self.waiting.len() > WAITING_MAX {
             self.waiting.pop_front();
-            self.given_up += 1;
+            self.dropped += 1;
         }
     }
 
     /// Marks the pending `down` events as unreliable. Called when this node reaches none of several
     /// members, since it may be the one that is partitioned.
-    pub fn doubt(&mut self) {
-        self.doubted =
+    pub fn mark_isolated(&mut self) {
+        self.unreliable_downs =
             self.waiting.iter().filter(|one| one.kind == "down").map(|one| one.id).collect();
     }
 
@@ -134,67 +134,77 @@ impl Outbox {
     pub fn withdraw(&mut self, event: &Notification) -> bool {
         let before = self.waiting.len();
         if event.kind == "alive" {
-            self.waiting.retain(|one| one.node != event.node || !self.doubted.contains(&one.id));
+            self.waiting
+                .retain(|one| one.node != event.node || !self.unreliable_downs.contains(&one.id));
         }
         self.waiting.len() < before
     }
 
     /// Accepts an offer from the node `from`. Returns the ids of the offered events that were
     /// already delivered.
-    pub fn take(&mut self, from: NodeId, offered: Vec<Notification>, now: Now) -> Vec<EventId> {
+    pub fn accept_offer(
+        &mut self,
+        from: NodeId,
+        offered: Vec<Notification>,
+        now: Now,
+    ) -> Vec<EventId> {
         let mut known = Vec::new();
-        self.taken.retain(|(witness, _)| *witness != from);
+        self.accepted.retain(|(witness, _)| *witness != from);
         for one in offered.into_iter().take(OFFER_MAX) {
-            let is_taken = self.taken.iter().any(|(_, other)| one.id.alike().contains(&other.id));
-            if is_among(&self.sent, one.id) {
+            let is_taken =
+                self.accepted.iter().any(|(_, other)| one.id.dedup_range().contains(&other.id));
+            if is_delivered(&self.sent, one.id) {
                 known.push(one.id);
-            } else if !is_taken && self.taken.len() < TAKEN_MAX && now.mono >= self.rests_until {
-                self.taken.push((from, one.bounded()));
+            } else if !is_taken
+                && self.accepted.len() < ACCEPTED_MAX
+                && now.mono >= self.cooldown_until
+            {
+                self.accepted.push((from, one.sanitize()));
             }
         }
         known
     }
 
     /// Records that another member has delivered these events.
-    pub fn hear(&mut self, sent: &[EventId], now: Now) {
-        self.remember(sent, false, now);
+    pub fn on_delivered(&mut self, sent: &[EventId], now: Now) {
+        self.record_delivered(sent, false, now);
     }
 
     /// Completes a [`Step::Send`] with the events that were delivered. The caller must broadcast
     /// them to all members.
-    pub fn tried(&mut self, sent: &[EventId], now: Now) {
+    pub fn on_send_result(&mut self, sent: &[EventId], now: Now) {
         self.is_sending = false;
-        self.remember(sent, true, now);
+        self.record_delivered(sent, true, now);
         if sent.is_empty() {
-            self.taken.clear();
-            self.rests_until = now.mono + REST;
+            self.accepted.clear();
+            self.cooldown_until = now.mono + FAILURE_COOLDOWN;
         }
     }
 
     /// Returns the next action, if any. `senders` returns the live nodes that may send, ordered by
-    /// [`ranked`].
+    /// [`rank_senders`].
     pub fn step(&mut self, now: Now, senders: impl FnOnce() -> Vec<NodeId>) -> Option<Step> {
         if self.deadline().is_some_and(|deadline| deadline <= now.mono) {
             let before = self.waiting.len();
             self.waiting.retain(|one| now.wall_ms.saturating_sub(one.at_ms) < WAITING_MS_MAX);
-            self.given_up += (before - self.waiting.len()) as u64;
+            self.dropped += (before - self.waiting.len()) as u64;
             if now.mono >= self.turn_ends {
                 self.turn += 1;
                 self.begin_turn(now.mono);
             }
             self.next_offer = now.mono + OFFER_EVERY;
-            let (offer, senders) = (self.offer(now), senders());
+            let (offer, senders) = (self.build_offer(now), senders());
             match senders.get(self.turn % senders.len().max(1)) {
-                Some(sender) if *sender == self.me => drop(self.take(self.me, offer, now)),
+                Some(sender) if *sender == self.me => drop(self.accept_offer(self.me, offer, now)),
                 Some(sender) if !offer.is_empty() => return Some(Step::Offer(*sender, offer)),
                 _ => {}
             }
         }
-        if self.is_sending || self.taken.is_empty() {
+        if self.is_sending || self.accepted.is_empty() {
             return None;
         }
         self.is_sending = true;
-        Some(Step::Send(std::mem::take(&mut self.taken)))
+        Some(Step::Send(std::mem::take(&mut self.accepted)))
     }
 
     /// Returns when the next step is due in the absence of other input, on the [`Now::mono`] clock.
@@ -215,10 +225,10 @@ impl Outbox {
 
     /// Returns the number of notifications dropped since the last call.
     pub fn take_given_up(&mut self) -> u64 {
-        std::mem::take(&mut self.given_up)
+        std::mem::take(&mut self.dropped)
     }
 
-    fn offer(&mut self, now: Now) -> Vec<Notification> {
+    fn build_offer(&mut self, now: Now) -> Vec<Notification> {
         let is_stuck = |oldest: &Notification| now.wall_ms.saturating_sub(oldest.at_ms) > STUCK_MS;
         self.offers_newest = !self.offers_newest && self.waiting.front().is_some_and(is_stuck);
         let skipped =
@@ -227,10 +237,10 @@ impl Outbox {
     }
 
     fn begin_turn(&mut self, at: Duration) {
-        (self.next_offer, self.turn_ends) = (at, at + TURN);
+        (self.next_offer, self.turn_ends) = (at, at + FAILOVER_TIMEOUT);
     }
 
-    fn remember(&mut self, sent: &[EventId], is_own: bool, now: Now) {
+    fn record_delivered(&mut self, sent: &[EventId], is_own: bool, now: Now) {
         for id in sent.iter().take(SENT_MAX) {
             if !self.sent.contains_key(id) {
                 self.sent.insert(*id, is_own);
@@ -238,11 +248,11 @@ impl Outbox {
             }
         }
         let before = self.waiting.len();
-        self.waiting.retain(|one| !is_among(&self.sent, one.id));
-        self.taken.retain(|(_, one)| !is_among(&self.sent, one.id));
+        self.waiting.retain(|one| !is_delivered(&self.sent, one.id));
+        self.accepted.retain(|(_, one)| !is_delivered(&self.sent, one.id));
         if self.waiting.len() < before {
             // A sender that makes progress keeps its turn.
-            self.begin_turn(now.mono + GATHER);
+            self.begin_turn(now.mono + BATCH_DELAY);
         }
         for oldest in self.order.drain(..self.order.len().saturating_sub(SENT_MAX)) {
             self.sent.remove(&oldest);
@@ -250,6 +260,6 @@ impl Outbox {
     }
 }
 
-fn is_among(sent: &BTreeMap<EventId, bool>, id: EventId) -> bool {
-    sent.range(id.alike()).next().is_some()
+fn is_delivered(sent: &BTreeMap<EventId, bool>, id: EventId) -> bool {
+    sent.range(id.dedup_range()).next().is_some()
 }

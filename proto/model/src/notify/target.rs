@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use super::{Notification, Severity};
 
 /// Maximum combined size of a webhook's URL, headers and body after template expansion, in bytes.
-const FILLED_BYTES_MAX: usize = 256 * 1024;
+const EXPANDED_BYTES_MAX: usize = 256 * 1024;
 
 /// The latest Unix time that RFC 3339 can represent, in seconds.
-const LAST_S: u64 = 253_402_300_799;
+const RFC3339_MAX_S: u64 = 253_402_300_799;
 
 /// A notification target: a document under `notify/` other than a matcher, with its secrets
 /// decrypted.
@@ -92,7 +92,7 @@ pub struct Gotify {
 
 impl Gotify {
     /// Builds the HTTP request that delivers a message.
-    pub fn request(&self, letter: &Letter) -> WebRequest {
+    pub fn request(&self, letter: &NotificationMessage) -> WebRequest {
         let priority = match letter.notification.severity {
             Severity::Info => 1,
             Severity::Notice | Severity::Unknown => 3,
@@ -126,9 +126,9 @@ impl Webhook {
     /// # Errors
     /// A placeholder is invalid, or the request exceeds the size limit. The error never quotes a
     /// secret.
-    pub fn request(&self, letter: &Letter) -> Result<WebRequest, String> {
-        let (values, mut room) = (letter.values(), FILLED_BYTES_MAX);
-        let mut filled = |text: &str| self.filled(text, &values, &mut room);
+    pub fn request(&self, letter: &NotificationMessage) -> Result<WebRequest, String> {
+        let (values, mut budget) = (letter.values(), EXPANDED_BYTES_MAX);
+        let mut filled = |text: &str| self.expand_template(text, &values, &mut budget);
         let body = match &self.body {
             Some(body) => filled(body)?,
             None if self.method == "get" => String::new(),
@@ -146,7 +146,12 @@ impl Webhook {
 
     /// Expands the placeholders `{{ NAME }}`, `{{ NAME|tojson }}` and `{{ NAME|urlencode }}` in
     /// `text`.
-    fn filled(&self, mut text: &str, values: &Values, room: &mut usize) -> Result<String, String> {
+    fn expand_template(
+        &self,
+        mut text: &str,
+        values: &Values,
+        budget: &mut usize,
+    ) -> Result<String, String> {
         let mut filled = String::new();
         while let Some((before, rest)) = text.split_once("{{") {
             let (inner, rest) = rest.split_once("}}").ok_or("a {{ has no matching }}")?;
@@ -170,9 +175,9 @@ impl Webhook {
                     ));
                 }
             };
-            let left = room.checked_sub(before.len() + value.len());
-            *room =
-                left.ok_or_else(|| format!("the request is longer than {FILLED_BYTES_MAX} bytes"))?;
+            let left = budget.checked_sub(before.len() + value.len());
+            *budget = left
+                .ok_or_else(|| format!("the request is longer than {EXPANDED_BYTES_MAX} bytes"))?;
             filled.extend([before, &value]);
             text = rest;
         }
@@ -185,7 +190,7 @@ type Values = BTreeMap<&'static str, String>;
 
 /// A notification together with its origin, ready to be rendered for a target.
 #[derive(Debug, Clone)]
-pub struct Letter {
+pub struct NotificationMessage {
     /// The name of the cluster.
     pub datacenter: String,
     /// The name of the reporting node, as authenticated by its connection.
@@ -194,12 +199,12 @@ pub struct Letter {
     pub notification: Notification,
 }
 
-impl Letter {
+impl NotificationMessage {
     /// Returns the subject and body of one mail for a batch of messages. The most severe one
     /// determines the subject.
     pub fn mail(letters: &[Self]) -> (String, String) {
-        let gravest = letters.iter().rev().max_by_key(|letter| letter.notification.severity);
-        let mut subject = gravest.map(Self::title).unwrap_or_default();
+        let most_severe = letters.iter().rev().max_by_key(|letter| letter.notification.severity);
+        let mut subject = most_severe.map(Self::title).unwrap_or_default();
         if letters.len() > 1 {
             subject += &format!(", and {} more", letters.len() - 1);
         }
@@ -209,17 +214,17 @@ impl Letter {
     fn title(&self) -> String {
         let Notification { severity, kind, node, path, .. } = &self.notification;
         let about = if path.is_empty() { node } else { path };
-        let title = format!("[{}] {}: {kind} {about}", self.datacenter, severity.word());
+        let title = format!("[{}] {}: {kind} {about}", self.datacenter, severity.as_str());
         title.trim_end().to_owned()
     }
 
     fn text(&self) -> String {
         let Notification { message, severity, .. } = &self.notification;
-        format!("{message}\n({}, seen by {} at {})", severity.word(), self.witness, self.time())
+        format!("{message}\n({}, seen by {} at {})", severity.as_str(), self.witness, self.time())
     }
 
     fn time(&self) -> String {
-        let since = Duration::from_secs((self.notification.at_ms / 1000).min(LAST_S));
+        let since = Duration::from_secs((self.notification.at_ms / 1000).min(RFC3339_MAX_S));
         humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
     }
 
@@ -231,7 +236,7 @@ impl Letter {
             ("message", message),
             ("node", node),
             ("path", path),
-            ("severity", severity.word().to_owned()),
+            ("severity", severity.as_str().to_owned()),
             ("time", self.time()),
             ("title", self.title()),
             ("witness", self.witness.clone()),

@@ -1,87 +1,87 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use peerage_types::codec::golden::{Sample, holds};
+use peerage_types::codec::golden::{Sample, assert_golden};
 use peerage_types::id::NodeId;
 use peerage_types::time::Now;
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::outbox::{OFFER_MAX, SENT_MAX, TURN, WAITING_MAX};
+use super::outbox::{FAILOVER_TIMEOUT, OFFER_MAX, SENT_MAX, WAITING_MAX};
 use super::*;
-use crate::settings::typed;
+use crate::settings::deserialize_document;
 
 #[test]
-fn an_event_that_all_nodes_see_is_sent_once_by_the_first_in_rank() {
-    let mut world = World::of(5);
-    for node in world.ranked.clone() {
-        world.sees(node, "down", "pve-9");
-        world.run(1);
+fn event_seen_by_all_is_sent_once_by_top_ranked_node() {
+    let mut sim = NotifySim::of(5);
+    for node in sim.ranked.clone() {
+        sim.observe(node, "down", "pve-9");
+        sim.run(1);
     }
-    world.run(600);
-    assert_eq!(world.got, [(world.ranked[0], "down pve-9".to_owned())]);
+    sim.run(600);
+    assert_eq!(sim.got, [(sim.ranked[0], "down pve-9".to_owned())]);
 }
 
 #[test]
-fn the_next_node_takes_over_after_thirty_seconds() {
-    let mut world = World::of(5);
-    world.failing.insert(world.ranked[0]);
-    world.all_see("down", "pve-9");
-    world.run(TURN.as_secs());
-    assert_eq!(world.got, []);
-    world.run(2);
-    assert_eq!(world.got, [(world.ranked[1], "down pve-9".to_owned())]);
+fn sender_fails_over_after_thirty_seconds() {
+    let mut sim = NotifySim::of(5);
+    sim.failing.insert(sim.ranked[0]);
+    sim.observe_on_all("down", "pve-9");
+    sim.run(FAILOVER_TIMEOUT.as_secs());
+    assert_eq!(sim.got, []);
+    sim.run(2);
+    assert_eq!(sim.got, [(sim.ranked[1], "down pve-9".to_owned())]);
 }
 
 #[test]
-fn a_mail_server_that_was_away_for_ten_minutes_gets_all_once_and_in_order() {
-    let mut world = World::of(5);
-    world.failing.extend(world.ranked.clone());
+fn recovered_target_gets_backlog_once_and_in_order() {
+    let mut sim = NotifySim::of(5);
+    sim.failing.extend(sim.ranked.clone());
     for n in 0..100 {
-        world.all_see("down", &format!("n{n}"));
-        world.run(6);
+        sim.observe_on_all("down", &format!("n{n}"));
+        sim.run(6);
     }
-    assert!(world.attempts <= 62, "{} attempts", world.attempts);
-    world.failing.clear();
-    world.run(30);
-    assert_eq!(world.told(), (0..100).map(|n| format!("down n{n}")).collect::<Vec<_>>());
+    assert!(sim.attempts <= 62, "{} attempts", sim.attempts);
+    sim.failing.clear();
+    sim.run(30);
+    assert_eq!(sim.delivered(), (0..100).map(|n| format!("down n{n}")).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_node_that_goes_down_twice_within_seconds_is_told_down_twice() {
-    let mut world = World::of(3);
+fn two_quick_down_events_are_both_sent() {
+    let mut sim = NotifySim::of(3);
     for kind in ["down", "alive", "down"] {
-        world.all_see(kind, "pve-9");
-        world.run(3);
+        sim.observe_on_all(kind, "pve-9");
+        sim.run(3);
     }
-    assert_eq!(world.told(), ["down pve-9", "alive pve-9", "down pve-9"]);
+    assert_eq!(sim.delivered(), ["down pve-9", "alive pve-9", "down pve-9"]);
 }
 
 #[test]
-fn a_node_that_was_cut_off_takes_back_the_deaths_of_those_that_it_meets_again() {
+fn isolated_node_withdraws_down_events_on_reconnect() {
     let mut outbox = Outbox::new(NodeId([1; 32]));
-    outbox.keep(event("down", "a"), at(0));
-    outbox.keep(event("down", "b"), at(0));
+    outbox.enqueue(event("down", "a"), at(0));
+    outbox.enqueue(event("down", "b"), at(0));
     assert!(!outbox.withdraw(&event("alive", "a")), "others could see that death, too");
-    outbox.doubt();
+    outbox.mark_isolated();
     assert!(outbox.withdraw(&event("alive", "a")));
     assert_eq!(*outbox.waiting(), [event("down", "b")]);
 }
 
 #[test]
-fn what_waits_is_bounded_in_number_and_age_and_what_is_given_up_is_counted() {
+fn queue_is_bounded_by_count_and_age_and_counts_drops() {
     let mut outbox = Outbox::new(NodeId([1; 32]));
-    (0..WAITING_MAX + 7).for_each(|n| outbox.keep(event("down", &n.to_string()), at(0)));
+    (0..WAITING_MAX + 7).for_each(|n| outbox.enqueue(event("down", &n.to_string()), at(0)));
     assert_eq!((outbox.take_given_up(), outbox.waiting()[0].node.as_str()), (7, "7"));
     assert_eq!(outbox.step(at(86_400), Vec::new), None);
     assert_eq!((outbox.take_given_up(), outbox.deadline()), (WAITING_MAX as u64, None));
 }
 
 #[test]
-fn notifications_that_the_target_refuses_for_good_do_not_hold_up_a_new_one() {
+fn rejected_notifications_do_not_block_new_ones() {
     let mut outbox = Outbox::new(NodeId([1; 32]));
-    (0..=OFFER_MAX).for_each(|n| outbox.keep(event("down", &n.to_string()), at(0)));
+    (0..=OFFER_MAX).for_each(|n| outbox.enqueue(event("down", &n.to_string()), at(0)));
     let last_offered =
         [10, 1000, 1010].map(|second| match outbox.step(at(second), || vec![NodeId([2; 32])]) {
             Some(Step::Offer(_, mut offer)) => offer.pop().unwrap().node,
@@ -91,19 +91,25 @@ fn notifications_that_the_target_refuses_for_good_do_not_hold_up_a_new_one() {
 }
 
 #[test]
-fn a_change_is_the_same_event_for_a_node_that_sees_it_days_later() {
+fn settings_event_id_is_independent_of_observation_time() {
     let id = |stamp: &str, at_ms| {
         let data = json!({"path": "a", "stamp": stamp});
-        Witness::default().see("settings", None, "", &data, at_ms).unwrap().id
+        Deduplicator::default().observe("settings", None, "", &data, at_ms).unwrap().id
     };
     assert_eq!(id("s1", 1), id("s1", 999_999_999));
     assert_ne!(id("s1", 1), id("s2", 1));
 }
 
 #[test]
-fn the_largest_dispatches_fit_into_a_message() {
+fn largest_dispatch_fits_in_a_frame() {
     let long = "é".repeat(2000);
-    let one = Witness::default().see(&long, Some(&long), &long, &json!({"path": long}), u64::MAX);
+    let one = Deduplicator::default().observe(
+        &long,
+        Some(&long),
+        &long,
+        &json!({"path": long}),
+        u64::MAX,
+    );
     let (one, target) = (one.unwrap(), "t".repeat(64));
     let sent = Dispatch { target, sent: vec![one.id; SENT_MAX], offered: Vec::new() };
     let offer = Dispatch { sent: Vec::new(), offered: vec![one; OFFER_MAX], ..sent.clone() };
@@ -113,15 +119,15 @@ fn the_largest_dispatches_fit_into_a_message() {
 }
 
 #[test]
-fn a_dispatch_keeps_its_bytes() {
+fn dispatch_encoding_matches_golden_file() {
     let one = event("down", "pve-2");
     let dispatch = Dispatch { target: "ops".into(), sent: vec![one.id], offered: vec![one] };
     let sample = Sample::of("dispatch", dispatch, Dispatch::encode, Dispatch::decode);
-    holds(include_str!("golden.txt"), &[sample]);
+    assert_golden(include_str!("golden.txt"), &[sample]);
 }
 
 #[test]
-fn a_matcher_goes_by_severity_and_fields() {
+fn matcher_filters_by_severity_and_fields() {
     let matcher = |mut fields: Value| {
         (fields["type"], fields["target"]) = (json!("matcher"), json!(["ops"]));
         document::<Matcher>(fields).checked()
@@ -143,9 +149,10 @@ fn a_matcher_goes_by_severity_and_fields() {
 }
 
 #[test]
-fn a_webhook_fills_in_values_once_and_names_what_is_wrong() {
+fn webhook_expands_placeholders_once_and_reports_errors() {
     let notification = event("down", "a \"b\" {{ secrets.key }}");
-    let letter = Letter { datacenter: "north".into(), witness: "pve-1".into(), notification };
+    let letter =
+        NotificationMessage { datacenter: "north".into(), witness: "pve-1".into(), notification };
     let request = |body: &str| {
         let url = "https://h/{{secrets.key|urlencode}}";
         let fields = json!({"url": url, "method": "put", "body": body, "secret": {"key": "s/1"}});
@@ -162,29 +169,29 @@ fn a_webhook_fills_in_values_once_and_names_what_is_wrong() {
 
 proptest! {
     #[test]
-    fn every_event_arrives_though_messages_are_lost_and_one_node_alone_reaches_the_target(
+    fn events_arrive_despite_loss_if_one_node_reaches_target(
         events in prop::collection::vec((0..5usize, 0..40u64), 1..30),
         losses in prop::collection::vec(any::<bool>(), 0..300),
         reaching in 0..5usize,
     ) {
-        let mut world = World { losses, ..World::of(5) };
-        world.failing.extend(world.ranked.clone());
-        world.failing.remove(&world.ranked[reaching]);
+        let mut sim = NotifySim { losses, ..NotifySim::of(5) };
+        sim.failing.extend(sim.ranked.clone());
+        sim.failing.remove(&sim.ranked[reaching]);
         for (n, (witness, pause)) in events.iter().enumerate() {
-            world.sees(world.ranked[*witness], "down", &n.to_string());
-            world.run(*pause);
+            sim.observe(sim.ranked[*witness], "down", &n.to_string());
+            sim.run(*pause);
         }
-        world.losses.clear();
-        world.run(400);
-        prop_assert_eq!(BTreeSet::from_iter(world.told()).len(), events.len());
-        prop_assert!(world.nodes.values().all(|(_, outbox)| outbox.deadline().is_none()));
+        sim.losses.clear();
+        sim.run(400);
+        prop_assert_eq!(BTreeSet::from_iter(sim.delivered()).len(), events.len());
+        prop_assert!(sim.nodes.values().all(|(_, outbox)| outbox.deadline().is_none()));
     }
 }
 
 /// A simulation of several nodes and one target, in one-second steps.
 #[derive(Default)]
-struct World {
-    nodes: BTreeMap<NodeId, (Witness, Outbox)>,
+struct NotifySim {
+    nodes: BTreeMap<NodeId, (Deduplicator, Outbox)>,
     ranked: Vec<NodeId>,
     /// The nodes that cannot reach the target.
     failing: BTreeSet<NodeId>,
@@ -195,25 +202,26 @@ struct World {
     second: u64,
 }
 
-impl World {
+impl NotifySim {
     fn of(count: u8) -> Self {
-        let ranked = ranked("ops", (0..count).map(|n| NodeId([n; 32])));
-        let nodes = ranked.iter().map(|id| (*id, (Witness::default(), Outbox::new(*id))));
+        let ranked = rank_senders("ops", (0..count).map(|n| NodeId([n; 32])));
+        let nodes = ranked.iter().map(|id| (*id, (Deduplicator::default(), Outbox::new(*id))));
         Self { nodes: nodes.collect(), ranked, ..Self::default() }
     }
 
-    fn sees(&mut self, node: NodeId, kind: &str, about: &str) {
+    fn observe(&mut self, node: NodeId, kind: &str, about: &str) {
         let (now, (witness, outbox)) = (at(self.second), self.nodes.get_mut(&node).unwrap());
-        let seen = witness.see(kind, Some(about), &node.short(), &json!({"was": ""}), now.wall_ms);
-        outbox.keep(seen.unwrap(), now);
+        let seen =
+            witness.observe(kind, Some(about), &node.short(), &json!({"was": ""}), now.wall_ms);
+        outbox.enqueue(seen.unwrap(), now);
     }
 
-    fn all_see(&mut self, kind: &str, about: &str) {
-        self.ranked.clone().into_iter().for_each(|node| self.sees(node, kind, about));
+    fn observe_on_all(&mut self, kind: &str, about: &str) {
+        self.ranked.clone().into_iter().for_each(|node| self.observe(node, kind, about));
     }
 
-    fn told(&self) -> Vec<String> {
-        self.got.iter().map(|(_, told)| told.clone()).collect()
+    fn delivered(&self) -> Vec<String> {
+        self.got.iter().map(|(_, line)| line.clone()).collect()
     }
 
     fn run(&mut self, seconds: u64) {
@@ -224,17 +232,17 @@ impl World {
             let step =
                 |node: &NodeId| Some((*node, self.outbox(*node).step(now, || ranked.clone())?));
             for (node, step) in Vec::from_iter(ranked.iter().filter_map(step)) {
-                self.carry_out(node, step, now);
+                self.execute(node, step, now);
             }
         }
     }
 
-    fn carry_out(&mut self, node: NodeId, step: Step, now: Now) {
+    fn execute(&mut self, node: NodeId, step: Step, now: Now) {
         match step {
             Step::Offer(to, offered) => {
-                if !self.loses() {
-                    let known = self.outbox(to).take(node, offered, now);
-                    self.tell(node, &known, now);
+                if !self.should_drop() {
+                    let known = self.outbox(to).accept_offer(node, offered, now);
+                    self.send_ack(node, &known, now);
                 }
             }
             Step::Send(mut batch) => {
@@ -243,19 +251,19 @@ impl World {
                 let sent: Vec<_> = batch.iter().map(|(_, one)| one.id).collect();
                 self.got
                     .extend(batch.iter().map(|(_, n)| (node, format!("{} {}", n.kind, n.node))));
-                self.outbox(node).tried(&sent, now);
-                self.ranked.clone().into_iter().for_each(|other| self.tell(other, &sent, now));
+                self.outbox(node).on_send_result(&sent, now);
+                self.ranked.clone().into_iter().for_each(|other| self.send_ack(other, &sent, now));
             }
         }
     }
 
-    fn tell(&mut self, node: NodeId, sent: &[EventId], now: Now) {
-        if !self.loses() {
-            self.outbox(node).hear(sent, now);
+    fn send_ack(&mut self, node: NodeId, sent: &[EventId], now: Now) {
+        if !self.should_drop() {
+            self.outbox(node).on_delivered(sent, now);
         }
     }
 
-    fn loses(&mut self) -> bool {
+    fn should_drop(&mut self) -> bool {
         self.losses.pop().unwrap_or(false)
     }
 
@@ -269,9 +277,11 @@ fn at(second: u64) -> Now {
 }
 
 fn event(kind: &str, node: &str) -> Notification {
-    Witness::default().see(kind, Some(node), "why", &json!({"was": ""}), at(0).wall_ms).unwrap()
+    Deduplicator::default()
+        .observe(kind, Some(node), "why", &json!({"was": ""}), at(0).wall_ms)
+        .unwrap()
 }
 
 fn document<T: DeserializeOwned>(fields: Value) -> T {
-    typed("notify/ops", serde_json::from_value(fields).unwrap()).unwrap()
+    deserialize_document("notify/ops", serde_json::from_value(fields).unwrap()).unwrap()
 }

@@ -6,7 +6,7 @@ use peerage_types::sealing::is_sealed;
 use serde_json::{Map, Value, json};
 use strsim::levenshtein;
 
-use super::fault::{Fault, Wrong, told};
+use super::violation::{Violation, ViolationKind, format_value};
 use super::{Kind, Rule, Section};
 
 /// The field that names the type of a document.
@@ -16,17 +16,17 @@ pub const TYPE: &str = "type";
 pub type Fields<'d> = BTreeMap<&'d str, &'d Value>;
 
 /// A description of the values that a kind accepts, with an example.
-pub(super) struct Described {
+pub(super) struct KindDescription {
     pub(super) expected: String,
     pub(super) example: String,
 }
 
 /// Returns all schema violations of a document. References are checked separately, using
 /// [`super::references`].
-pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
+pub fn violations(path: &str, fields: &Fields) -> Vec<Violation> {
     let Some(section) = Section::of(path) else { return Vec::new() };
     let mut faults = Vec::new();
-    let mut wrong = |place: &str, wrong| faults.push(Fault { place: place.to_owned(), wrong });
+    let mut wrong = |place: &str, wrong| faults.push(Violation { place: place.to_owned(), wrong });
     match (section.id, section.id_in(path)) {
         (Some(form), Some(id)) if form.fits(id) => {}
         (None, None) => {}
@@ -37,7 +37,7 @@ pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
             };
             let id = form.map(|form| format!("/{}", form.example)).unwrap_or_default();
             let example = format!("{}{id}", section.name);
-            wrong("", Wrong::Value { found: path.to_owned(), expected, example });
+            wrong("", ViolationKind::Value { found: path.to_owned(), expected, example });
         }
     }
     let known = || section.types.iter().map(|one| one.name).collect::<Vec<_>>().join(", ");
@@ -45,11 +45,11 @@ pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
     let of_type = named.and_then(Value::as_str).and_then(|name| section.of_type(name));
     if !section.types.is_empty() && of_type.is_none() {
         match named {
-            Some(Value::String(_)) => wrong(TYPE, Wrong::UnknownType { known: known() }),
-            Some(other) => wrong(TYPE, value_wrong(other, of_types(section))),
+            Some(Value::String(_)) => wrong(TYPE, ViolationKind::UnknownType { known: known() }),
+            Some(other) => wrong(TYPE, invalid_value(other, describe_types(section))),
             None => {
-                let Described { expected, example } = of_types(section);
-                wrong(TYPE, Wrong::Missing { expected, example });
+                let KindDescription { expected, example } = describe_types(section);
+                wrong(TYPE, ViolationKind::Missing { expected, example });
             }
         }
         // The other fields cannot be validated without a known type.
@@ -64,16 +64,16 @@ pub fn faults(path: &str, fields: &Fields) -> Vec<Fault> {
 
 /// Returns the violations that a write would introduce, including changes to immutable fields.
 /// Existing violations are tolerated, so that an invalid document can be fixed step by step.
-pub fn hardened(path: &str, before: &Fields, after: &Fields) -> Vec<Fault> {
+pub fn new_violations(path: &str, before: &Fields, after: &Fields) -> Vec<Violation> {
     if after.is_empty() {
         return Vec::new();
     }
     let mut known = BTreeSet::new();
     if !before.is_empty() {
-        known.extend(faults(path, before));
+        known.extend(violations(path, before));
     }
-    let mut new: Vec<Fault> =
-        faults(path, after).into_iter().filter(|fault| !known.contains(fault)).collect();
+    let mut new: Vec<Violation> =
+        violations(path, after).into_iter().filter(|fault| !known.contains(fault)).collect();
     let Some(section) = Section::of(path).filter(|_| !before.is_empty()) else { return new };
     let of_type = before.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
     let fixed = section.rules(of_type).filter(|rule| rule.fixed).map(|rule| rule.name);
@@ -83,7 +83,10 @@ pub fn hardened(path: &str, before: &Fields, after: &Fields) -> Vec<Fault> {
             && is != Some(was)
         {
             new.retain(|fault| fault.place != name);
-            new.push(Fault { place: name.to_owned(), wrong: Wrong::Fixed { value: told(was) } });
+            new.push(Violation {
+                place: name.to_owned(),
+                wrong: ViolationKind::Fixed { value: format_value(was) },
+            });
         }
     }
     new
@@ -93,7 +96,7 @@ fn check_fields<'v>(
     rules: &[&'static Rule],
     fields: impl Iterator<Item = (&'v str, &'v Value)>,
     below: &str,
-    faults: &mut Vec<Fault>,
+    faults: &mut Vec<Violation>,
 ) {
     let place =
         |name: &str| if below.is_empty() { name.to_owned() } else { format!("{below}.{name}") };
@@ -108,22 +111,26 @@ fn check_fields<'v>(
                 let known = faults.len();
                 check(&rule.kind, value, &place(name), faults);
                 if rule.secret {
-                    faults[known..].iter_mut().for_each(Fault::hide);
+                    faults[known..].iter_mut().for_each(Violation::redact);
                 }
             }
             None => {
-                let near = nearest(name, rules.iter().map(|rule| rule.name));
-                faults.push(Fault { place: place(name), wrong: Wrong::Unknown { near } });
+                let near = closest_name(name, rules.iter().map(|rule| rule.name));
+                faults
+                    .push(Violation { place: place(name), wrong: ViolationKind::Unknown { near } });
             }
         }
     }
     for (name, rule) in missing {
-        let Described { expected, example } = described(&rule.kind);
-        faults.push(Fault { place: place(name), wrong: Wrong::Missing { expected, example } });
+        let KindDescription { expected, example } = describe_kind(&rule.kind);
+        faults.push(Violation {
+            place: place(name),
+            wrong: ViolationKind::Missing { expected, example },
+        });
     }
 }
 
-pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mut Vec<Fault>) {
+pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mut Vec<Violation>) {
     let fits = match (kind, value) {
         (Kind::Text(form), Value::String(text)) => form.fits(text),
         (Kind::Choice(words), Value::String(text)) => words.contains(&text.as_str()),
@@ -137,8 +144,8 @@ pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mu
             for (at, value) in values.iter().enumerate() {
                 check(each, value, &format!("{place}[{at}]"), faults);
                 if !seen.insert(value.to_string()) {
-                    let wrong = Wrong::Twice { value: told(value) };
-                    faults.push(Fault { place: place.to_owned(), wrong });
+                    let wrong = ViolationKind::Twice { value: format_value(value) };
+                    faults.push(Violation { place: place.to_owned(), wrong });
                 }
             }
             true
@@ -157,24 +164,27 @@ pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mu
         _ => false,
     };
     if !fits {
-        faults.push(Fault { place: place.to_owned(), wrong: value_wrong(value, described(kind)) });
+        faults.push(Violation {
+            place: place.to_owned(),
+            wrong: invalid_value(value, describe_kind(kind)),
+        });
     }
 }
 
 /// Coerces user input to `kind`: `a, b` becomes a list if a list is expected, and an integer or
 /// boolean becomes a string if a string is. Valid values are unchanged.
-pub(super) fn meant(kind: &Kind, value: Value) -> Value {
+pub(super) fn coerce(kind: &Kind, value: Value) -> Value {
     let is_text = |kind: &Kind| {
         matches!(kind, Kind::Text(_) | Kind::Choice(_) | Kind::Document(..) | Kind::Node)
     };
     match (kind, value) {
         (Kind::List(each), Value::String(text)) => {
             let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-            let typed = |part: &str| if is_text(each) { part.into() } else { plain(part) };
+            let typed = |part: &str| if is_text(each) { part.into() } else { parse_example(part) };
             parts.map(typed).collect()
         }
         (Kind::List(each), Value::Array(values)) => {
-            values.into_iter().map(|value| meant(each, value)).collect()
+            values.into_iter().map(|value| coerce(each, value)).collect()
         }
         // Values read from a file or prompt arrive as strings, and so do maps of secrets.
         (Kind::Named(_), Value::String(text)) => {
@@ -196,17 +206,23 @@ fn pairs(fields: &Map<String, Value>) -> impl Iterator<Item = (&str, &Value)> {
     fields.iter().map(|(name, value)| (name.as_str(), value))
 }
 
-fn value_wrong(value: &Value, Described { expected, example }: Described) -> Wrong {
-    Wrong::Value { found: told(value), expected, example }
+fn invalid_value(
+    value: &Value,
+    KindDescription { expected, example }: KindDescription,
+) -> ViolationKind {
+    ViolationKind::Value { found: format_value(value), expected, example }
 }
 
-fn of_types(section: &Section) -> Described {
+fn describe_types(section: &Section) -> KindDescription {
     let names: Vec<_> = section.types.iter().map(|one| one.name).collect();
-    Described { expected: format!("one of {}", names.join(", ")), example: names[0].to_owned() }
+    KindDescription {
+        expected: format!("one of {}", names.join(", ")),
+        example: names[0].to_owned(),
+    }
 }
 
 /// Describes the values that `kind` accepts.
-pub(super) fn described(kind: &Kind) -> Described {
+pub(super) fn describe_kind(kind: &Kind) -> KindDescription {
     let (expected, example) = match kind {
         Kind::Text(form) => (form.expected.to_owned(), form.example.to_owned()),
         Kind::Choice(words) => (format!("one of {}", words.join(", ")), words[0].to_owned()),
@@ -218,24 +234,25 @@ pub(super) fn described(kind: &Kind) -> Described {
             (format!("a whole number from {least} to {most}"), least.max(&1).to_string())
         }
         Kind::List(each) => {
-            let each = described(each);
+            let each = describe_kind(each);
             (
                 format!("a list, each item {}", each.expected),
-                json!([plain(&each.example)]).to_string(),
+                json!([parse_example(&each.example)]).to_string(),
             )
         }
         Kind::Group(rules) => {
             let names: Vec<_> = rules.iter().map(|rule| rule.name).collect();
             let first = rules.iter().take(1).filter(|rule| !rule.required);
             let shown = first.chain(rules.iter().filter(|rule| rule.required));
-            let example =
-                shown.map(|rule| (rule.name.to_owned(), plain(&described(&rule.kind).example)));
+            let example = shown.map(|rule| {
+                (rule.name.to_owned(), parse_example(&describe_kind(&rule.kind).example))
+            });
             let example = Value::Object(example.collect()).to_string();
             (format!("an object with any of {}", names.join(", ")), example)
         }
         Kind::Named(each) => {
-            let each = described(each);
-            let example = json!({ "name": plain(&each.example) }).to_string();
+            let each = describe_kind(each);
+            let example = json!({ "name": parse_example(&each.example) }).to_string();
             (format!("an object, each value {}", each.expected), example)
         }
         Kind::Document(section, _) => {
@@ -243,16 +260,16 @@ pub(super) fn described(kind: &Kind) -> Described {
         }
         Kind::Node => ("the name of a node".to_owned(), "pve-1".to_owned()),
     };
-    Described { expected, example }
+    KindDescription { expected, example }
 }
 
 /// Parses an example as JSON, falling back to a string.
-fn plain(example: &str) -> Value {
+fn parse_example(example: &str) -> Value {
     serde_json::from_str(example).unwrap_or_else(|_| Value::String(example.to_owned()))
 }
 
 /// Returns the closest known name, if its edit distance is at most two.
-fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+fn closest_name(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let distance = known.map(|known| (levenshtein(name, known), known)).min()?;
     (distance.0 <= 2 && distance.0 < name.chars().count()).then_some(distance.1)
 }

@@ -13,35 +13,35 @@ const PATTERN_BYTES_MAX: usize = 16 * 1024;
 pub struct Condition {
     /// The name of the field.
     pub field: String,
-    wanted: Wanted,
+    wanted: FieldPredicate,
 }
 
 #[derive(Debug, Clone)]
-enum Wanted {
+enum FieldPredicate {
     OneOf(String),
     Pattern(Regex),
 }
 
 impl Condition {
     /// Returns whether `value` satisfies the condition.
-    pub fn holds(&self, value: &str) -> bool {
+    pub fn matches(&self, value: &str) -> bool {
         match &self.wanted {
-            Wanted::OneOf(values) => values.split(',').any(|one| one.trim() == value),
-            Wanted::Pattern(pattern) => pattern.is_match(value),
+            FieldPredicate::OneOf(values) => values.split(',').any(|one| one.trim() == value),
+            FieldPredicate::Pattern(pattern) => pattern.is_match(value),
         }
     }
 
-    pub(super) fn read(text: &str) -> Option<Self> {
-        let (manner, rest) = text.split_once(':').filter(|_| text.len() <= TEXT_BYTES_MAX)?;
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (mode, rest) = text.split_once(':').filter(|_| text.len() <= TEXT_BYTES_MAX)?;
         let (field, value) = rest.split_once('=').filter(|(field, _)| !field.is_empty())?;
-        let wanted = match manner {
-            "exact" => Wanted::OneOf(value.to_owned()),
-            "regex" => Wanted::Pattern(
+        let predicate = match mode {
+            "exact" => FieldPredicate::OneOf(value.to_owned()),
+            "regex" => FieldPredicate::Pattern(
                 RegexBuilder::new(value).size_limit(PATTERN_BYTES_MAX).build().ok()?,
             ),
             _ => return None,
         };
-        Some(Self { field: field.to_owned(), wanted })
+        Some(Self { field: field.to_owned(), wanted: predicate })
     }
 }
 
@@ -49,6 +49,6 @@ impl TryFrom<String> for Condition {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        Self::read(&text).ok_or_else(|| format!("{text:.80} is not a valid condition"))
+        Self::parse(&text).ok_or_else(|| format!("{text:.80} is not a valid condition"))
     }
 }

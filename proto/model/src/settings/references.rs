@@ -45,55 +45,55 @@ pub fn nodes(path: &str, fields: &Fields) -> Vec<(String, String)> {
 
 /// Returns a field's value with each node reference mapped through `name`, or `None` if the field
 /// cannot refer to nodes.
-pub fn renamed(
+pub fn map_node_refs(
     path: &str,
     field: &str,
     value: &Value,
     name: &dyn Fn(&str) -> String,
 ) -> Option<Value> {
-    let rule = Section::of(path)?.rule(field).filter(|rule| names_nodes(&rule.kind))?;
-    Some(with_names(&rule.kind, value, name))
+    let rule = Section::of(path)?.rule(field).filter(|rule| can_reference_nodes(&rule.kind))?;
+    Some(map_node_names(&rule.kind, value, name))
 }
 
 /// Returns whether a value of this kind can refer to a document of `section`.
-pub(super) fn may_name(kind: &Kind, section: &str) -> bool {
+pub(super) fn can_reference_section(kind: &Kind, section: &str) -> bool {
     match kind {
         Kind::Document(other, _) => *other == section,
-        Kind::List(each) | Kind::Named(each) => may_name(each, section),
-        Kind::Group(rules) => rules.iter().any(|rule| may_name(&rule.kind, section)),
+        Kind::List(each) | Kind::Named(each) => can_reference_section(each, section),
+        Kind::Group(rules) => rules.iter().any(|rule| can_reference_section(&rule.kind, section)),
         _ => false,
     }
 }
 
-fn names_nodes(kind: &Kind) -> bool {
+fn can_reference_nodes(kind: &Kind) -> bool {
     match kind {
         Kind::Node => true,
-        Kind::List(each) | Kind::Named(each) => names_nodes(each),
+        Kind::List(each) | Kind::Named(each) => can_reference_nodes(each),
         _ => false,
     }
 }
 
-fn with_names(kind: &Kind, value: &Value, name: &dyn Fn(&str) -> String) -> Value {
+fn map_node_names(kind: &Kind, value: &Value, name: &dyn Fn(&str) -> String) -> Value {
     match (kind, value) {
         (Kind::Node, Value::String(node)) => Value::String(name(node)),
         (Kind::List(each), Value::Array(values)) => {
-            values.iter().map(|value| with_names(each, value, name)).collect()
+            values.iter().map(|value| map_node_names(each, value, name)).collect()
         }
         (Kind::Named(each), Value::Object(fields)) => {
             let named =
-                fields.iter().map(|(key, value)| (key.clone(), with_names(each, value, name)));
+                fields.iter().map(|(key, value)| (key.clone(), map_node_names(each, value, name)));
             Value::Object(named.collect())
         }
         _ => value.clone(),
     }
 }
 
-fn visit(path: &str, fields: &Fields, see: &mut dyn FnMut(&'static Kind, &str, &Value)) {
+fn visit(path: &str, fields: &Fields, visitor: &mut dyn FnMut(&'static Kind, &str, &Value)) {
     let Some(section) = Section::of(path) else { return };
     let of_type = fields.get(TYPE).and_then(|name| section.of_type(name.as_str()?));
     for rule in section.rules(of_type) {
         if let Some(value) = fields.get(rule.name) {
-            visit_value(&rule.kind, rule.name, value, see);
+            visit_value(&rule.kind, rule.name, value, visitor);
         }
     }
 }
@@ -102,24 +102,24 @@ fn visit_value(
     kind: &'static Kind,
     place: &str,
     value: &Value,
-    see: &mut dyn FnMut(&'static Kind, &str, &Value),
+    visitor: &mut dyn FnMut(&'static Kind, &str, &Value),
 ) {
-    see(kind, place, value);
+    visitor(kind, place, value);
     match (kind, value) {
         (Kind::List(each), Value::Array(values)) => {
             for (at, value) in values.iter().enumerate() {
-                visit_value(each, &format!("{place}[{at}]"), value, see);
+                visit_value(each, &format!("{place}[{at}]"), value, visitor);
             }
         }
         (Kind::Named(each), Value::Object(fields)) => {
             for (name, value) in fields {
-                visit_value(each, &format!("{place}.{name}"), value, see);
+                visit_value(each, &format!("{place}.{name}"), value, visitor);
             }
         }
         (Kind::Group(rules), Value::Object(fields)) => {
             for Rule { name, kind, .. } in rules.iter() {
                 if let Some(value) = fields.get(*name) {
-                    visit_value(kind, &format!("{place}.{name}"), value, see);
+                    visit_value(kind, &format!("{place}.{name}"), value, visitor);
                 }
             }
         }

@@ -2,16 +2,16 @@
 
 use serde_json::{Map, Value, json};
 
-use super::check::{TYPE, described};
+use super::check::{TYPE, describe_kind};
 use super::{Kind, Rule, Section, Type};
 
 /// Returns the JSON Schema of a section's documents. Unknown fields are allowed, since a newer
 /// version may define them.
 pub fn json_schema(section: &'static Section) -> Value {
     let mut schema = match section.types {
-        [] => object(section.rules(None), None),
+        [] => object_schema(section.rules(None), None),
         types => {
-            let of_type = |one: &'static Type| object(section.rules(Some(one)), Some(one));
+            let of_type = |one: &'static Type| object_schema(section.rules(Some(one)), Some(one));
             json!({ "oneOf": types.iter().map(of_type).collect::<Vec<_>>() })
         }
     };
@@ -22,9 +22,12 @@ pub fn json_schema(section: &'static Section) -> Value {
     schema
 }
 
-fn object(rules: impl Iterator<Item = &'static Rule> + Clone, of_type: Option<&Type>) -> Value {
+fn object_schema(
+    rules: impl Iterator<Item = &'static Rule> + Clone,
+    of_type: Option<&Type>,
+) -> Value {
     let mut properties: Map<String, Value> =
-        rules.clone().map(|rule| (rule.name.to_owned(), property(rule))).collect();
+        rules.clone().map(|rule| (rule.name.to_owned(), property_schema(rule))).collect();
     let mut required: Vec<&str> =
         rules.filter(|rule| rule.required).map(|rule| rule.name).collect();
     let mut schema = json!({ "type": "object" });
@@ -40,8 +43,8 @@ fn object(rules: impl Iterator<Item = &'static Rule> + Clone, of_type: Option<&T
     schema
 }
 
-fn property(rule: &Rule) -> Value {
-    let mut schema = of_kind(&rule.kind);
+fn property_schema(rule: &Rule) -> Value {
+    let mut schema = kind_schema(&rule.kind);
     schema["description"] = rule.help.english.into();
     if rule.secret {
         schema["writeOnly"] = true.into();
@@ -49,18 +52,20 @@ fn property(rule: &Rule) -> Value {
     schema
 }
 
-fn of_kind(kind: &Kind) -> Value {
+fn kind_schema(kind: &Kind) -> Value {
     match kind {
         Kind::Text(form) => json!({ "type": "string", "examples": [form.example] }),
         Kind::Choice(words) => json!({ "enum": words }),
         Kind::Switch => json!({ "type": "boolean" }),
         Kind::Whole(least, i64::MAX) => json!({ "type": "integer", "minimum": least }),
         Kind::Whole(least, most) => json!({ "type": "integer", "minimum": least, "maximum": most }),
-        Kind::List(each) => json!({ "type": "array", "items": of_kind(each), "uniqueItems": true }),
-        Kind::Group(rules) => object(rules.iter(), None),
-        Kind::Named(each) => json!({ "type": "object", "additionalProperties": of_kind(each) }),
+        Kind::List(each) => {
+            json!({ "type": "array", "items": kind_schema(each), "uniqueItems": true })
+        }
+        Kind::Group(rules) => object_schema(rules.iter(), None),
+        Kind::Named(each) => json!({ "type": "object", "additionalProperties": kind_schema(each) }),
         Kind::Document(..) | Kind::Node => {
-            json!({ "type": "string", "description": described(kind).expected })
+            json!({ "type": "string", "description": describe_kind(kind).expected })
         }
     }
 }

@@ -9,7 +9,10 @@ use peerage_types::id::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Fault, Kind, SCHEMA, Section, TYPE, faults, own_faults, renamed, schemas_above};
+use super::{
+    Kind, SCHEMA, Section, TYPE, Violation, custom_violations, map_node_refs, schemas_above,
+    violations,
+};
 
 /// Returns a field's value for display, with node ids replaced by current node names.
 pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -> Value {
@@ -21,7 +24,7 @@ pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -
         }
         _ => id.to_owned(),
     };
-    let named = renamed(path.as_str(), field.as_str(), value, &name_of);
+    let named = map_node_refs(path.as_str(), field.as_str(), value, &name_of);
     named.unwrap_or_else(|| value.clone())
 }
 
@@ -29,23 +32,26 @@ pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -
 /// fields, with conflicts resolved in favor of one writer.
 ///
 /// Returns `None` if the document is valid, and an empty map if no writer's state is.
-pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
+pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
     let (section, conflicts) = (Section::of(path.as_str())?, document.conflicts());
     let wrong = |fields: &BTreeMap<Field, Value>| {
-        faults(path.as_str(), &fields.iter().map(|(name, value)| (name.as_str(), value)).collect())
+        violations(
+            path.as_str(),
+            &fields.iter().map(|(name, value)| (name.as_str(), value)).collect(),
+        )
     };
     // If the writers disagree on the type, a field of another type comes from the other writer, not
     // from a newer version.
     let has_two_types = conflicts.iter().any(|conflict| conflict.field.as_str() == TYPE);
-    let is_foreign = |fault: &Fault| {
+    let is_foreign = |fault: &Violation| {
         has_two_types && fault.may_be_newer() && section.rule(&fault.place).is_some()
     };
     let fits = |fields: &BTreeMap<Field, Value>| {
         wrong(fields).iter().all(|fault| fault.may_be_newer() && !is_foreign(fault))
     };
-    let shown: BTreeMap<Field, Value> =
+    let current: BTreeMap<Field, Value> =
         document.fields().map(|(field, value, _)| (field.clone(), value.clone())).collect();
-    if fits(&shown) {
+    if fits(&current) {
         return None;
     }
     let sides =
@@ -53,7 +59,7 @@ pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Valu
     let writers: BTreeMap<_, _> =
         sides.map(|side| (side.change.stamp(), side.change.dot.writer.node)).collect();
     let as_by = |node: &NodeId| {
-        let mut fields = shown.clone();
+        let mut fields = current.clone();
         for conflict in &conflicts {
             let own = conflict.losers.iter().find(|side| side.change.dot.writer.node == *node);
             match own.map(|side| &side.value) {
@@ -74,18 +80,22 @@ pub fn in_force(path: &Path, document: &Document) -> Option<BTreeMap<Field, Valu
 
 /// Validates a stored document against the user-defined schema of its nearest ancestor that has
 /// one.
-pub fn by_own_schema(replica: &Replica, path: &Path, document: &Document) -> Vec<Fault> {
+pub fn validate_by_custom_schema(
+    replica: &Replica,
+    path: &Path,
+    document: &Document,
+) -> Vec<Violation> {
     let holder = |above: &str| replica.document(&above.parse().ok()?)?.value(SCHEMA);
     let fields = || document.fields().map(|(field, value, _)| (field.as_str(), value)).collect();
     let schema = schemas_above(path.as_str()).find_map(holder);
-    schema.map(|schema| own_faults(schema, &fields())).unwrap_or_default()
+    schema.map(|schema| custom_violations(schema, &fields())).unwrap_or_default()
 }
 
 /// Returns the effective fields of a document for programs on a node, with secrets still sealed.
 /// The result is empty if the document has no valid state.
 pub fn for_programs(path: &Path, document: &Document, roster: &Roster) -> BTreeMap<String, Value> {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
-    let fields = in_force(path, document).unwrap_or_else(|| stored().collect());
+    let fields = last_valid_state(path, document).unwrap_or_else(|| stored().collect());
     let named = |(field, value): (Field, Value)| {
         let value = for_readers(path, &field, &value, roster);
         (field.to_string(), value)
@@ -102,12 +112,12 @@ pub fn for_node(
     node: &NodeId,
 ) -> Option<BTreeMap<String, Value>> {
     let fields = for_programs(path, document, roster);
-    is_for(&fields, roster, node).then_some(fields)
+    applies_to(&fields, roster, node).then_some(fields)
 }
 
 /// Returns whether a document with these fields is enabled, and either lists `node` or has no node
 /// list.
-pub fn is_for(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
+pub fn applies_to(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) -> bool {
     let name = roster.name_of(node);
     let is_own = |named: &Value| {
         named.as_str().is_some_and(|named| named == name || named == node.to_string())
@@ -122,7 +132,7 @@ pub fn is_for(fields: &BTreeMap<String, Value>, roster: &Roster, node: &NodeId) 
 ///
 /// # Errors
 /// A message if the fields do not match `T`.
-pub fn typed<T: DeserializeOwned>(
+pub fn deserialize_document<T: DeserializeOwned>(
     path: &str,
     mut fields: BTreeMap<String, Value>,
 ) -> Result<T, String> {

@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn of(document: &Value) -> Fields<'_> {
+fn fields_of(document: &Value) -> Fields<'_> {
     document.as_object().unwrap().iter().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
-fn told(path: &str, document: &Value) -> Vec<String> {
-    faults(path, &of(document)).iter().map(Fault::to_string).collect()
+fn violation_messages(path: &str, document: &Value) -> Vec<String> {
+    violations(path, &fields_of(document)).iter().map(Violation::to_string).collect()
 }
 
 #[test]
-fn a_document_that_fits_has_no_fault() {
+fn valid_documents_have_no_violations() {
     for (path, document) in [
         (
             "options",
@@ -44,12 +44,12 @@ fn a_document_that_fits_has_no_fault() {
         ("custom/anything/at/all", json!({"x": [1, {"y": null}]})),
         ("storages/nas1", json!({"x": 1})),
     ] {
-        assert_eq!(told(path, &document), [""; 0], "{path}");
+        assert_eq!(violation_messages(path, &document), [""; 0], "{path}");
     }
 }
 
 #[test]
-fn a_fault_says_where_it_is_what_was_expected_and_an_example() {
+fn violation_gives_location_expectation_and_example() {
     for (path, document, says) in [
         (
             "storage/nas1",
@@ -114,15 +114,18 @@ fn a_fault_says_where_it_is_what_was_expected_and_an_example() {
             r#"entries.printer is "10.0.0.44", but must be a list"#,
         ),
     ] {
-        let told = told(path, &document);
-        assert!(told.len() == 1 && told[0].contains(says), "{path}: {told:#?}");
+        let messages = violation_messages(path, &document);
+        assert!(messages.len() == 1 && messages[0].contains(says), "{path}: {messages:#?}");
     }
 }
 
 #[test]
-fn a_write_answers_for_what_it_makes_wrong() {
+fn write_is_checked_only_for_new_violations() {
     let new = |before: &Value, after: &Value| -> Vec<String> {
-        hardened("storage/nas1", &of(before), &of(after)).iter().map(Fault::to_string).collect()
+        new_violations("storage/nas1", &fields_of(before), &fields_of(after))
+            .iter()
+            .map(Violation::to_string)
+            .collect()
     };
     let old = json!({"type": "dir", "size": 3});
     assert_eq!(
@@ -135,49 +138,52 @@ fn a_write_answers_for_what_it_makes_wrong() {
     let dir = json!({"type": "dir", "path": "/x"});
     assert_eq!(new(&dir, &json!({})), [""; 0], "a document can always go");
     for after in [json!({"type": "dir", "path": "/y"}), json!({"type": "dir"})] {
-        let told = new(&dir, &after);
+        let messages = new(&dir, &after);
         assert!(
-            told.len() == 1 && told[0].contains("path cannot be changed from \"/x\""),
-            "{told:?}"
+            messages.len() == 1 && messages[0].contains("path cannot be changed from \"/x\""),
+            "{messages:?}"
         );
     }
-    let told = new(&dir, &json!({"type": "btrfs", "path": "/x"}));
-    assert!(told[0].contains("type cannot be changed from \"dir\""), "{told:?}");
+    let messages = new(&dir, &json!({"type": "btrfs", "path": "/x"}));
+    assert!(messages[0].contains("type cannot be changed from \"dir\""), "{messages:?}");
 }
 
 #[test]
-fn what_is_typed_is_taken_as_it_is_meant() {
-    let meant =
-        |field, value| Section::of("storage/x1").unwrap().rule(field).unwrap().kind.meant(value);
-    assert_eq!(meant("content", json!("iso, images")), json!(["iso", "images"]));
-    assert_eq!(meant("content", json!("")), json!([]));
-    assert_eq!(meant("content", json!(["iso"])), json!(["iso"]));
-    assert_eq!(meant("comment", json!(2024)), json!("2024"));
-    assert_eq!(meant("port", json!(8007)), json!(8007));
-    assert_eq!(meant("smbversion", json!(3)), json!("3"));
-    assert_eq!(meant("smbversion", json!(3.11)), json!("3.11"));
-    assert_eq!(meant("nodes", json!("1.10, 2")), json!(["1.10", "2"]));
-    assert_eq!(meant("comment", json!(1.5)), json!(1.5));
-    assert_eq!(meant("disable", json!("yes")), json!("yes"), "this is refused later");
+fn user_input_is_coerced_to_the_field_kind() {
+    let coerced =
+        |field, value| Section::of("storage/x1").unwrap().rule(field).unwrap().kind.coerce(value);
+    assert_eq!(coerced("content", json!("iso, images")), json!(["iso", "images"]));
+    assert_eq!(coerced("content", json!("")), json!([]));
+    assert_eq!(coerced("content", json!(["iso"])), json!(["iso"]));
+    assert_eq!(coerced("comment", json!(2024)), json!("2024"));
+    assert_eq!(coerced("port", json!(8007)), json!(8007));
+    assert_eq!(coerced("smbversion", json!(3)), json!("3"));
+    assert_eq!(coerced("smbversion", json!(3.11)), json!("3.11"));
+    assert_eq!(coerced("nodes", json!("1.10, 2")), json!(["1.10", "2"]));
+    assert_eq!(coerced("comment", json!(1.5)), json!(1.5));
+    assert_eq!(coerced("disable", json!("yes")), json!("yes"), "this is refused later");
 }
 
 #[test]
-fn a_document_tells_what_it_names() {
+fn references_to_documents_and_nodes_are_found() {
     let matcher = json!({"type": "matcher", "target": ["ops", "phone"]});
-    let named = references("notify/all", &of(&matcher));
+    let named = references("notify/all", &fields_of(&matcher));
     let paths: Vec<_> = named.iter().map(|one| (one.place.as_str(), one.path.as_str())).collect();
     assert_eq!(paths, [("target[0]", "notify/ops"), ("target[1]", "notify/phone")]);
     let storage = json!({"type": "dir", "path": "/x", "nodes": ["pve-1", "pve-2"]});
-    assert_eq!(nodes("storage/x1", &of(&storage))[1], ("nodes[1]".to_owned(), "pve-2".to_owned()));
+    assert_eq!(
+        nodes("storage/x1", &fields_of(&storage))[1],
+        ("nodes[1]".to_owned(), "pve-2".to_owned())
+    );
     let renamed =
-        |field| renamed("storage/x1", field, &storage[field], &|name| format!("<{name}>"));
+        |field| map_node_refs("storage/x1", field, &storage[field], &|name| format!("<{name}>"));
     assert_eq!(renamed("nodes"), Some(json!(["<pve-1>", "<pve-2>"])));
     assert_eq!(renamed("path"), None);
 }
 
 /// Every field appears in the guide, in forms and in messages, so each needs its help texts.
 #[test]
-fn the_table_is_whole() {
+fn schema_table_is_consistent() {
     let mut names = Vec::new();
     for section in SECTIONS {
         names.push(section.name);

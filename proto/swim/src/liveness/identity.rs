@@ -6,7 +6,7 @@ use super::State;
 
 /// The placeholder boot number of a roster member that has not been seen yet. No agent uses it, so
 /// the real generation always wins. It is used for addressing and never gossiped.
-pub(super) const BOOT_UNMET: u64 = 0;
+pub(super) const BOOT_UNKNOWN: u64 = 0;
 
 /// The largest plausible boot number when the clock is at the Unix epoch. Agents derive their boot
 /// numbers from the time in seconds, and stay far below it.
@@ -15,7 +15,7 @@ pub(super) const BOOT_MAX_IN_1970: u64 = 1 << 40;
 /// One generation of a node. Down is final for a generation but not for the node: the generation
 /// with the larger `(boot, renewal)` wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Life {
+pub(super) struct Generation {
     /// The node.
     pub(super) node: NodeId,
     /// The node's boot number, which increases at each start.
@@ -24,10 +24,10 @@ pub(super) struct Life {
     pub(super) renewal: u32,
 }
 
-impl Life {
+impl Generation {
     /// Returns the placeholder for addressing a node whose generation is unknown.
-    pub(super) fn unmet(node: NodeId) -> Self {
-        Self { node, boot: BOOT_UNMET, renewal: 0 }
+    pub(super) fn unknown(node: NodeId) -> Self {
+        Self { node, boot: BOOT_UNKNOWN, renewal: 0 }
     }
 
     /// Returns whether this generation is plausible at `wall_ms` (milliseconds since the Unix
@@ -38,7 +38,7 @@ impl Life {
     /// never rejoin.
     pub(super) fn is_credible(&self, wall_ms: u64) -> bool {
         let boot_max = BOOT_MAX_IN_1970.saturating_add(wall_ms);
-        self.boot != BOOT_UNMET && self.boot <= boot_max && self.renewal < u32::MAX
+        self.boot != BOOT_UNKNOWN && self.boot <= boot_max && self.renewal < u32::MAX
     }
 
     /// Returns the generation to rejoin with after this one was wrongly declared down. When
@@ -59,22 +59,22 @@ pub(super) const INCARNATION_LEFT: Incarnation = Incarnation::MAX;
 
 /// An update of a member's state. The state is never [`State::Unknown`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Claim {
-    pub(super) life: Life,
+pub(super) struct MemberUpdate {
+    pub(super) generation: Generation,
     pub(super) incarnation: Incarnation,
     pub(super) state: State,
 }
 
-impl Claim {
+impl MemberUpdate {
     /// Returns the same update with another state.
-    pub(super) fn but(self, state: State) -> Self {
+    pub(super) fn with_state(self, state: State) -> Self {
         Self { state, ..self }
     }
 
     /// Returns whether this update takes precedence over `known` (SWIM, section 4.2).
     pub(super) fn overrides(&self, known: &Self) -> bool {
-        if self.life != known.life {
-            return self.life > known.life;
+        if self.generation != known.generation {
+            return self.generation > known.generation;
         }
         match (known.state, self.state) {
             (State::Down | State::Left, _) => false,

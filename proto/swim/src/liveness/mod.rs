@@ -27,23 +27,23 @@
 //! - An uneventful member takes 25 bytes of memory.
 //!
 //! The detector has no clock. Every input carries the current time, and [`Liveness::next_deadline`]
-//! says when to call [`Liveness::expired`]. Calling it late is harmless.
+//! says when to call [`Liveness::on_timeout`]. Calling it late is harmless.
 
+mod broadcast;
 mod codec;
-mod doubt;
-mod goodbye;
-mod hearing;
+mod config;
+mod heartbeat;
 mod identity;
-mod judging;
-mod news;
-mod pace;
-mod seeking;
-mod standing;
+mod leave;
+mod receive;
+mod reconnect;
+mod status;
+mod suspicion;
 mod table;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod watch;
+mod transition;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -52,17 +52,19 @@ use peerage_types::id::NodeId;
 use peerage_types::time::Now;
 use rand::rngs::StdRng;
 
+use self::broadcast::BroadcastQueue;
 use self::codec::{Datagram, Message};
-use self::identity::{BOOT_UNMET, Claim, Incarnation, Life};
-use self::news::News;
-use self::seeking::Seeking;
-use self::table::{Note, Table};
-use self::timers::{Alarm, Step, Timers};
-use self::watch::Watch;
-use crate::overlay::{Kept, Overlay, Ring};
+use self::heartbeat::HeartbeatMonitor;
+use self::identity::{BOOT_UNKNOWN, Generation, Incarnation, MemberUpdate};
+use self::reconnect::ReconnectState;
+use self::table::{MemberDetails, Table};
+use self::timers::{LivenessTimer, ProbeStep, Timers};
+use crate::overlay::{ActiveView, Overlay, Ring};
 
 pub use self::codec::DATAGRAM_MAX;
-pub use self::standing::{Evidence, LivenessEvent, Return, Standing, State, Tried, Why};
+pub use self::status::{
+    Evidence, LivenessEvent, MemberStatus, ProbeAttempts, RecoveryKind, State, StateReason,
+};
 
 /// The actions to perform after an input.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -72,10 +74,10 @@ pub struct Outputs {
     /// is opened if there is none.
     pub send: Vec<(NodeId, Vec<u8>)>,
     /// A heartbeat, which gets no reply. If the transport acknowledges its packet, call
-    /// [`Liveness::confirmed`] before the next [`Liveness::expired`]; otherwise the member is
+    /// [`Liveness::on_heartbeat_acked`] before the next [`Liveness::on_timeout`]; otherwise the member is
     /// probed.
     pub beat: Option<(NodeId, Vec<u8>)>,
-    /// A member whose replica appears to differ from ours; see [`Liveness::mark`].
+    /// A member whose replica appears to differ from ours; see [`Liveness::set_replica_hash`].
     pub differs: Option<NodeId>,
     /// Member state changes.
     pub notify: Vec<LivenessEvent>,
@@ -83,7 +85,7 @@ pub struct Outputs {
 
 /// The reason that a datagram was rejected. The detector's state is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum LivenessError {
     /// The datagram is malformed or of an unsupported version.
     #[error("not a liveness datagram of a version that this agent speaks")]
     Malformed,
@@ -100,7 +102,7 @@ pub enum Refused {
 
 /// The failure detector of one node.
 pub struct Liveness {
-    life: Life,
+    generation: Generation,
     incarnation: Incarnation,
     now: Duration,
     /// The wall-clock time of the latest input. Only used to bound plausible generations.
@@ -111,24 +113,24 @@ pub struct Liveness {
     timers: Timers,
     table: Table,
     /// Extra state for the members that this node has interacted with. Bounded by the roster.
-    notes: BTreeMap<NodeId, Note>,
+    details: BTreeMap<NodeId, MemberDetails>,
     overlay: Overlay,
-    watch: Watch,
-    news: News,
-    seeking: Seeking,
+    monitor: HeartbeatMonitor,
+    broadcasts: BroadcastQueue,
+    reconnect: ReconnectState,
     /// Updates about nodes that are not in the roster yet, each with its arrival time and sender.
-    early: VecDeque<(Duration, NodeId, Claim)>,
+    early_updates: VecDeque<(Duration, NodeId, MemberUpdate)>,
     /// Whether this node has sent its leave message. It sends nothing afterwards.
-    gone: bool,
+    has_left: bool,
     outputs: Outputs,
 }
 
 impl Liveness {
     /// Creates the detector for node `me`. `boot` must be non-zero and larger than at any earlier
-    /// start. `kept_max` limits the active view; see [`crate::overlay`].
+    /// start. `active_view_max` limits the active view; see [`crate::overlay`].
     pub fn new(me: NodeId, boot: u64, kept_max: usize, rng: StdRng) -> Self {
         Self {
-            life: Life { node: me, boot: boot.max(BOOT_UNMET + 1), renewal: 0 },
+            generation: Generation { node: me, boot: boot.max(BOOT_UNKNOWN + 1), renewal: 0 },
             incarnation: 0,
             now: Duration::ZERO,
             wall_ms: 0,
@@ -136,32 +138,32 @@ impl Liveness {
             rng,
             timers: Timers::default(),
             table: Table::new(me),
-            notes: BTreeMap::new(),
+            details: BTreeMap::new(),
             overlay: Overlay::new(me, kept_max),
-            watch: Watch::default(),
-            news: News::default(),
-            seeking: Seeking::default(),
-            early: VecDeque::new(),
-            gone: false,
+            monitor: HeartbeatMonitor::default(),
+            broadcasts: BroadcastQueue::default(),
+            reconnect: ReconnectState::default(),
+            early_updates: VecDeque::new(),
+            has_left: false,
             outputs: Outputs::default(),
         }
     }
 
     /// Returns the status of every other member, ordered by ID.
-    pub fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> {
+    pub fn statuses(&self) -> impl Iterator<Item = (NodeId, MemberStatus)> {
         self.table.others().map(|seat| {
             let node = self.table.id(seat);
-            (node, self.table.standing(seat, self.notes.get(&node)))
+            (node, self.table.status(seat, self.details.get(&node)))
         })
     }
 
     /// Returns the active view: the members that this node stays connected to. Any input may change
     /// it.
-    pub fn kept(&self) -> &Kept {
-        self.overlay.kept()
+    pub fn active_view(&self) -> &ActiveView {
+        self.overlay.active_view()
     }
 
-    /// Returns when to call [`Liveness::expired`], on the [`Now::mono`] clock. Any input may change
+    /// Returns when to call [`Liveness::on_timeout`], on the [`Now::mono`] clock. Any input may change
     /// it.
     pub fn next_deadline(&self) -> Option<Duration> {
         self.timers.next_deadline()
@@ -174,125 +176,135 @@ impl Liveness {
     }
 
     /// Sets the members from the roster. `ring` may or may not contain this node.
-    pub fn members(&mut self, now: Now, ring: Ring) -> Outputs {
-        if self.wake(now) {
+    pub fn set_members(&mut self, now: Now, ring: Ring) -> Outputs {
+        if self.begin_input(now) {
             if self.table.len() == 1 {
                 self.started = self.now;
-                self.timers.presume_late(pace::health_at_start(ring.ids().len()));
+                self.timers.assume_slow(config::health_at_start(ring.ids().len()));
             }
-            let queued = self.news.take_queued(&mut self.table);
-            for node in self.table.reseat(ring, self.now) {
-                self.notes.remove(&node);
-                self.timers.cancel_all(node, &Step::ALL);
+            let queued = self.broadcasts.take_queued(&mut self.table);
+            for node in self.table.set_ring(ring, self.now) {
+                self.details.remove(&node);
+                self.timers.cancel_all(node, &ProbeStep::ALL);
                 self.timers.forget(node);
-                self.watch.forget(node);
+                self.monitor.forget(node);
             }
-            self.overlay.members(self.table.ring().clone(), |seat| self.table.presence(seat));
+            self.overlay.set_members(self.table.ring().clone(), |seat| self.table.presence(seat));
             queued.into_iter().for_each(|node| self.queue(node));
-            self.hear_early_claims();
-            self.begin_seeking();
+            self.apply_early_updates();
+            self.start_discovery();
         }
-        self.settle()
+        self.finish_input()
     }
 
     /// Reports an established connection to `node` and its round-trip time. A member that was away
     /// is contacted immediately.
-    pub fn met(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
-        if self.wake(now) && self.table.seat(&node).is_some() {
-            self.overlay.measured(node, rtt);
-            self.note(node).through = None;
+    pub fn on_connected(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
+        if self.begin_input(now) && self.table.index_of(&node).is_some() {
+            self.overlay.record_rtt(node, rtt);
+            self.details_mut(node).through = None;
             if !self.is_active(&node) {
                 self.announce_to(node);
             }
         }
-        self.settle()
+        self.finish_input()
     }
 
     /// Runs the timers that are due. Call it at or after [`Liveness::next_deadline`].
-    pub fn expired(&mut self, now: Now) -> Outputs {
-        self.wake(now);
-        while let Some(alarm) = self.timers.due(self.now) {
+    pub fn on_timeout(&mut self, now: Now) -> Outputs {
+        self.begin_input(now);
+        while let Some(timer) = self.timers.pop_due(self.now) {
             // A timer may depend on the changes made by the previous one.
-            self.overlay.settle();
-            match alarm {
-                Alarm::Beat => self.beat(),
-                Alarm::Expect => self.miss_beat(),
-                Alarm::Gossip => self.gossip(),
-                Alarm::Seek => self.seek(),
-                Alarm::GiveUp => self.give_up(),
-                Alarm::Challenges => self.follow_challenges(),
-                Alarm::About(node, Step::AskWatched) => self.ask_watched(node),
-                Alarm::About(node, Step::AskDoubted) => self.ask_doubted(node),
-                Alarm::About(node, Step::Accuse) => self.accuse(node),
-                Alarm::About(node, Step::Insist) => self.insist(node),
-                Alarm::About(node, Step::Verdict) => self.condemn(node),
-                Alarm::About(node, Step::CheckVerdict) => self.check_verdict(node),
-                Alarm::About(node, Step::LookInto) => self.look_into(node),
+            self.overlay.refresh();
+            match timer {
+                LivenessTimer::Heartbeat => self.send_heartbeat(),
+                LivenessTimer::HeartbeatDeadline => self.on_missed_heartbeat(),
+                LivenessTimer::Gossip => self.gossip(),
+                LivenessTimer::Reconnect => self.run_reconnect(),
+                LivenessTimer::ExpireUnknown => self.expire_unknown(),
+                LivenessTimer::Challenges => self.check_challenges(),
+                LivenessTimer::Member(node, ProbeStep::ProbeMonitored) => {
+                    self.probe_monitored(node)
+                }
+                LivenessTimer::Member(node, ProbeStep::RepeatProbe) => self.repeat_probe(node),
+                LivenessTimer::Member(node, ProbeStep::Suspect) => self.suspect(node),
+                LivenessTimer::Member(node, ProbeStep::PingSuspect) => self.ping_suspect(node),
+                LivenessTimer::Member(node, ProbeStep::DeclareDown) => self.declare_down(node),
+                LivenessTimer::Member(node, ProbeStep::CheckVerdict) => self.check_verdict(node),
+                LivenessTimer::Member(node, ProbeStep::FallbackProbe) => {
+                    self.run_fallback_probe(node)
+                }
             }
         }
-        self.settle()
+        self.finish_input()
     }
 
     /// Advances the clock at the start of an input. Returns `false` if this node has left.
-    fn wake(&mut self, now: Now) -> bool {
+    fn begin_input(&mut self, now: Now) -> bool {
         // Time going backwards is a bug in the caller. Treating it as standing still is harmless.
         self.now = self.now.max(now.mono);
         self.wall_ms = now.wall_ms;
-        self.timers.notice_stall(self.now);
-        !self.gone
+        self.timers.detect_stall(self.now);
+        !self.has_left
     }
 
     /// Ends an input: schedules the timers that the new state needs, and returns the outputs.
-    fn settle(&mut self) -> Outputs {
-        if !self.gone {
-            self.overlay.settle();
-            self.keep_watch();
-            self.keep_gossiping();
-            self.keep_seeking();
+    fn finish_input(&mut self) -> Outputs {
+        if !self.has_left {
+            self.overlay.refresh();
+            self.schedule_heartbeats();
+            self.schedule_gossip();
+            self.schedule_reconnect();
         }
         std::mem::take(&mut self.outputs)
     }
 
-    fn note(&mut self, node: NodeId) -> &mut Note {
-        self.notes.entry(node).or_default()
+    fn details_mut(&mut self, node: NodeId) -> &mut MemberDetails {
+        self.details.entry(node).or_default()
     }
 
     /// Returns the current record of another member, if one of its generations is known.
-    fn claim(&self, node: &NodeId) -> Option<Claim> {
-        self.table.claim(self.table.seat(node)?)
+    fn known_update(&self, node: &NodeId) -> Option<MemberUpdate> {
+        self.table.get(self.table.index_of(node)?)
     }
 
-    fn own_claim(&self) -> Claim {
-        Claim { life: self.life, incarnation: self.incarnation, state: State::Alive }
+    fn own_update(&self) -> MemberUpdate {
+        MemberUpdate {
+            generation: self.generation,
+            incarnation: self.incarnation,
+            state: State::Alive,
+        }
     }
 
     fn is_active(&self, node: &NodeId) -> bool {
-        self.claim(node).is_some_and(|claim| claim.state.is_active())
+        self.known_update(node).is_some_and(|claim| claim.state.is_active())
     }
 
-    fn send(&mut self, node: NodeId, message: Message, claims: Vec<Claim>) {
-        let dst = self.claim(&node).map_or(Life::unmet(node), |claim| claim.life);
-        let (src, incarnation) = (self.life, self.incarnation);
+    fn send(&mut self, node: NodeId, message: Message, claims: Vec<MemberUpdate>) {
+        let dst =
+            self.known_update(&node).map_or(Generation::unknown(node), |claim| claim.generation);
+        let (src, incarnation) = (self.generation, self.incarnation);
         self.outputs
             .send
-            .push((node, Datagram { src, incarnation, dst, message, claims }.encode()));
+            .push((node, Datagram { src, incarnation, dst, message, updates: claims }.encode()));
     }
 
     /// Sets a timer for a member. `base` is extended for a long round trip or a slow local host.
-    fn wait_for(&mut self, node: NodeId, step: Step, base: Duration) {
-        self.timers.set(self.now + self.patience(base, &node), Alarm::About(node, step));
+    fn set_member_timer(&mut self, node: NodeId, step: ProbeStep, base: Duration) {
+        self.timers
+            .set(self.now + self.scaled_timeout(base, &node), LivenessTimer::Member(node, step));
     }
 
-    fn patience(&self, base: Duration, node: &NodeId) -> Duration {
-        self.time_to_answer(base, node) * self.timers.multiplier()
+    fn scaled_timeout(&self, base: Duration, node: &NodeId) -> Duration {
+        self.response_timeout(base, node) * self.timers.multiplier()
     }
 
     /// Returns `base`, or 1.5 round trips to the member if that is longer.
-    fn time_to_answer(&self, base: Duration, node: &NodeId) -> Duration {
+    fn response_timeout(&self, base: Duration, node: &NodeId) -> Duration {
         base.max(self.rtt(node).unwrap_or_default().mul_f64(1.5))
     }
 
     fn rtt(&self, node: &NodeId) -> Option<Duration> {
-        self.overlay.rtt(node).map(|rtt| rtt.min(pace::RTT_MAX))
+        self.overlay.rtt(node).map(|rtt| rtt.min(config::RTT_MAX))
     }
 }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use peerage_types::allowance::Bucket;
 use peerage_types::id::NodeId;
+use peerage_types::token_bucket::TokenBucket;
 
-use super::identity::{BOOT_UNMET, Claim, Incarnation, Life};
-use super::{Evidence, Standing, State, Tried, Why};
-use crate::overlay::{Presence, Ring, Seat, leading_bits, mixed};
+use super::identity::{BOOT_UNKNOWN, Generation, Incarnation, MemberUpdate};
+use super::{Evidence, MemberStatus, ProbeAttempts, State, StateReason};
+use crate::overlay::{Presence, Ring, RingIndex, leading_bits, mix64};
 
 /// The state of one member. It is kept small, because the cluster-wide number of rows is quadratic
 /// in the number of members.
@@ -30,47 +30,47 @@ const QUEUED: u8 = 2;
 
 /// Extra per-member state, allocated on demand.
 #[derive(Debug, Default)]
-pub(super) struct Note {
+pub(super) struct MemberDetails {
     /// The reason for its state; `None` if it was only added to the roster or seen for the first
     /// time.
-    pub(super) why: Option<Why>,
+    pub(super) reason: Option<StateReason>,
     /// When it was last heard from directly.
-    pub(super) heard: Option<Duration>,
+    pub(super) last_heard: Option<Duration>,
     /// When this node last sent it a periodic visit.
     pub(super) visited: Option<Duration>,
     /// When it was last sent the whole table.
-    pub(super) fed: Option<Duration>,
+    pub(super) table_sent: Option<Duration>,
     /// The member through which it responds, while it does not respond directly.
     pub(super) through: Option<NodeId>,
     /// When the unanswered probes began, and their record. `over` is not filled in.
-    pub(super) tried: Option<(Duration, Tried)>,
+    pub(super) attempts: Option<(Duration, ProbeAttempts)>,
     /// The evidence against it, kept while it is being probed and until it is alive again.
-    pub(super) doubt: Option<Evidence>,
+    pub(super) evidence: Option<Evidence>,
     /// When a peer last reported that this member's port refused it.
-    pub(super) refused_peer: Option<Duration>,
+    pub(super) refusal_reported: Option<Duration>,
     /// The end of the cooldown in which evidence is ignored, because it responded despite earlier
     /// evidence.
     pub(super) trusted_until: Duration,
     /// The first peer that prematurely reported it as down during the current suspicion. Unused
     /// with a full view, where verifying each report is cheap.
-    pub(super) condemned_by: Option<NodeId>,
+    pub(super) first_down_reporter: Option<NodeId>,
     /// Whether it considered this node down while it was away.
     pub(super) missed_us: bool,
     /// How many times its suspicion timeout was extended.
     pub(super) reprieves: u8,
     /// Its latest generation whose leave message was forwarded.
-    pub(super) goodbye: Option<Life>,
+    pub(super) forwarded_leave: Option<Generation>,
     /// Rate limiter for the leave messages that it sends or forwards.
-    pub(super) goodbyes: Option<Bucket>,
+    pub(super) leave_limiter: Option<TokenBucket>,
     /// Rate limiter for forwarding its probes to members outside the active view.
-    pub(super) forwards: Option<Bucket>,
+    pub(super) forward_limiter: Option<TokenBucket>,
 }
 
 /// The rows of all members, by ring index. This node's own row is unused.
 #[derive(Debug)]
 pub(super) struct Table {
     ring: Ring,
-    me: Seat,
+    me: RingIndex,
     rows: Vec<Row>,
     /// The number of other members in each state.
     counts: [usize; 5],
@@ -85,15 +85,16 @@ impl Table {
     }
 
     /// Replaces the member set. New members start as unknown. Returns the removed members.
-    pub(super) fn reseat(&mut self, ring: Ring, now: Duration) -> Vec<NodeId> {
-        let (ring, me) = ring.with(self.id(self.me));
-        let row = |id| self.ring.seat(id).map_or(Row::unknown(now), |seat| self.rows[seat]);
+    pub(super) fn set_ring(&mut self, ring: Ring, now: Duration) -> Vec<NodeId> {
+        let (ring, me) = ring.with_node(self.id(self.me));
+        let row = |id| self.ring.index_of(id).map_or(Row::unknown(now), |index| self.rows[index]);
         let rows = ring.ids().iter().map(row).collect();
-        let gone = self.ring.ids().iter().filter(|id| ring.seat(id).is_none()).copied().collect();
+        let gone =
+            self.ring.ids().iter().filter(|id| ring.index_of(id).is_none()).copied().collect();
         *self = Self { ring, me, rows, counts: [0; 5], view: 0 };
-        for seat in self.others() {
-            self.counts[self.state(seat) as usize] += 1;
-            self.view = self.view.wrapping_add(self.share_of_view(seat));
+        for index in self.others() {
+            self.counts[self.state(index) as usize] += 1;
+            self.view = self.view.wrapping_add(self.view_contribution(index));
         }
         gone
     }
@@ -103,7 +104,7 @@ impl Table {
     }
 
     /// Returns this node's ring index.
-    pub(super) fn me(&self) -> Seat {
+    pub(super) fn me(&self) -> RingIndex {
         self.me
     }
 
@@ -112,17 +113,17 @@ impl Table {
         self.rows.len()
     }
 
-    pub(super) fn id(&self, seat: Seat) -> NodeId {
-        self.ring.ids()[seat]
+    pub(super) fn id(&self, index: RingIndex) -> NodeId {
+        self.ring.ids()[index]
     }
 
     /// Returns the ring index of another member.
-    pub(super) fn seat(&self, node: &NodeId) -> Option<Seat> {
-        self.ring.seat(node).filter(|seat| *seat != self.me)
+    pub(super) fn index_of(&self, node: &NodeId) -> Option<RingIndex> {
+        self.ring.index_of(node).filter(|index| *index != self.me)
     }
 
     /// Iterates over the ring indexes of the other members.
-    pub(super) fn others(&self) -> impl Iterator<Item = Seat> + use<> {
+    pub(super) fn others(&self) -> impl Iterator<Item = RingIndex> + use<> {
         (0..self.me).chain(self.me + 1..self.len())
     }
 
@@ -130,16 +131,16 @@ impl Table {
         self.counts[state as usize]
     }
 
-    pub(super) fn state(&self, seat: Seat) -> State {
-        self.rows[seat].state
+    pub(super) fn state(&self, index: RingIndex) -> State {
+        self.rows[index].state
     }
 
-    pub(super) fn since(&self, seat: Seat) -> Duration {
-        Duration::from_micros(self.rows[seat].since_us)
+    pub(super) fn since(&self, index: RingIndex) -> Duration {
+        Duration::from_micros(self.rows[index].since_us)
     }
 
-    pub(super) fn presence(&self, seat: Seat) -> Presence {
-        match self.state(seat) {
+    pub(super) fn presence(&self, index: RingIndex) -> Presence {
+        match self.state(index) {
             State::Alive => Presence::Alive,
             State::Unknown | State::Suspect => Presence::Uncertain,
             State::Down | State::Left => Presence::Away,
@@ -147,32 +148,32 @@ impl Table {
     }
 
     /// Returns a member's row as an update, if one of its generations is known.
-    pub(super) fn claim(&self, seat: Seat) -> Option<Claim> {
-        let Row { boot, renewal, incarnation, state, .. } = self.rows[seat];
-        let life = Life { node: self.id(seat), boot, renewal };
-        (boot != BOOT_UNMET).then_some(Claim { life, incarnation, state })
+    pub(super) fn get(&self, index: RingIndex) -> Option<MemberUpdate> {
+        let Row { boot, renewal, incarnation, state, .. } = self.rows[index];
+        let life = Generation { node: self.id(index), boot, renewal };
+        (boot != BOOT_UNKNOWN).then_some(MemberUpdate { generation: life, incarnation, state })
     }
 
     /// Stores an update in a member's row.
-    pub(super) fn put(&mut self, seat: Seat, claim: Claim) {
-        self.view = self.view.wrapping_sub(self.share_of_view(seat));
-        let row = &mut self.rows[seat];
+    pub(super) fn put(&mut self, index: RingIndex, update: MemberUpdate) {
+        self.view = self.view.wrapping_sub(self.view_contribution(index));
+        let row = &mut self.rows[index];
         self.counts[row.state as usize] -= 1;
-        self.counts[claim.state as usize] += 1;
-        (row.boot, row.renewal) = (claim.life.boot, claim.life.renewal);
-        (row.incarnation, row.state) = (claim.incarnation, claim.state);
-        row.flags |= if claim.state.is_active() { WAS_ALIVE } else { 0 };
-        self.view = self.view.wrapping_add(self.share_of_view(seat));
+        self.counts[update.state as usize] += 1;
+        (row.boot, row.renewal) = (update.generation.boot, update.generation.renewal);
+        (row.incarnation, row.state) = (update.incarnation, update.state);
+        row.flags |= if update.state.is_active() { WAS_ALIVE } else { 0 };
+        self.view = self.view.wrapping_add(self.view_contribution(index));
     }
 
     /// Records when a member entered its current state.
-    pub(super) fn date(&mut self, seat: Seat, now: Duration) {
-        self.rows[seat].since_us = now.as_micros() as u64;
+    pub(super) fn set_since(&mut self, index: RingIndex, now: Duration) {
+        self.rows[index].since_us = now.as_micros() as u64;
     }
 
     /// Sets whether a row is queued for gossip, and returns the previous value.
-    pub(super) fn queue(&mut self, seat: Seat, is_queued: bool) -> bool {
-        let flags = &mut self.rows[seat].flags;
+    pub(super) fn set_queued(&mut self, index: RingIndex, is_queued: bool) -> bool {
+        let flags = &mut self.rows[index].flags;
         let before = *flags & QUEUED != 0;
         *flags = *flags & !QUEUED | if is_queued { QUEUED } else { 0 };
         before
@@ -180,33 +181,36 @@ impl Table {
 
     /// Returns a hash that is equal on all nodes that consider the same generations alive or
     /// suspect. `own` is this node's generation.
-    pub(super) fn view(&self, own: &Life) -> u32 {
+    pub(super) fn view_hash(&self, own: &Generation) -> u32 {
         self.view.wrapping_add(hash(own))
     }
 
-    pub(super) fn standing(&self, seat: Seat, note: Option<&Note>) -> Standing {
-        let row = &self.rows[seat];
-        let plain = if row.state == State::Unknown { Why::Taught } else { Why::Met };
-        Standing {
+    pub(super) fn status(&self, index: RingIndex, details: Option<&MemberDetails>) -> MemberStatus {
+        let row = &self.rows[index];
+        let plain =
+            if row.state == State::Unknown { StateReason::Taught } else { StateReason::Met };
+        MemberStatus {
             state: row.state,
-            since: self.since(seat),
-            why: note.and_then(|note| note.why.clone()).unwrap_or(plain),
-            boot: (row.boot != BOOT_UNMET).then_some(row.boot),
+            since: self.since(index),
+            why: details.and_then(|details| details.reason.clone()).unwrap_or(plain),
+            boot: (row.boot != BOOT_UNKNOWN).then_some(row.boot),
             was_alive: row.flags & WAS_ALIVE != 0,
-            heard: note.and_then(|note| note.heard),
-            through: note.and_then(|note| note.through),
+            heard: details.and_then(|details| details.last_heard),
+            through: details.and_then(|details| details.through),
         }
     }
 
-    fn share_of_view(&self, seat: Seat) -> u32 {
-        self.claim(seat).filter(|claim| claim.state.is_active()).map_or(0, |it| hash(&it.life))
+    fn view_contribution(&self, index: RingIndex) -> u32 {
+        self.get(index)
+            .filter(|update| update.state.is_active())
+            .map_or(0, |it| hash(&it.generation))
     }
 }
 
 impl Row {
     fn unknown(now: Duration) -> Self {
         Self {
-            boot: BOOT_UNMET,
+            boot: BOOT_UNKNOWN,
             since_us: now.as_micros() as u64,
             renewal: 0,
             incarnation: 0,
@@ -216,6 +220,6 @@ impl Row {
     }
 }
 
-fn hash(life: &Life) -> u32 {
-    mixed(mixed(leading_bits(&life.node) ^ life.boot) ^ u64::from(life.renewal)) as u32
+fn hash(life: &Generation) -> u32 {
+    mix64(mix64(leading_bits(&life.node) ^ life.boot) ^ u64::from(life.renewal)) as u32
 }

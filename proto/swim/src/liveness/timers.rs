@@ -6,112 +6,114 @@ use std::time::Duration;
 use peerage_types::id::NodeId;
 
 /// How late a timer may fire before the host counts as stalled.
-const STALL: Duration = Duration::from_millis(60);
+const STALL_THRESHOLD: Duration = Duration::from_millis(60);
 
 /// The worst local health score, which is the multiplier minus 1 (Lifeguard's saturation limit).
 const HEALTH_WORST: u32 = 8;
 
 /// The most that unanswered probes add to the suspicion timeout multiplier. A fully isolated node
 /// still declares the last member down 4.5 s after probing it.
-const DEAFNESS_WORST: u32 = 4;
+const PROBE_PENALTY_MAX: u32 = 4;
 
 /// A timer of the detector. Each value is scheduled at most once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Alarm {
+pub(super) enum LivenessTimer {
     /// Send a heartbeat.
-    Beat,
+    Heartbeat,
     /// Probe the member whose heartbeat is overdue.
-    Expect,
+    HeartbeatDeadline,
     /// Send the queued updates.
     Gossip,
     /// Contact unseen and absent members.
-    Seek,
+    Reconnect,
     /// Declare down the roster members that were never seen.
-    GiveUp,
+    ExpireUnknown,
     /// Probe the challenged members that have not responded.
     Challenges,
     /// Take the next step for an unresponsive member.
-    About(NodeId, Step),
+    Member(NodeId, ProbeStep),
 }
 
 /// A step between a missed heartbeat and declaring a member down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum ProbeStep {
     /// Probe a monitored member.
-    AskWatched,
+    ProbeMonitored,
     /// Probe a member that there is evidence against.
-    AskDoubted,
+    RepeatProbe,
     /// Suspect that member.
-    Accuse,
+    Suspect,
     /// Notify a suspect so that it can refute.
-    Insist,
+    PingSuspect,
     /// Declare a suspect down.
-    Verdict,
+    DeclareDown,
     /// Probe a suspect that only one peer has reported as down.
     CheckVerdict,
     /// Probe a member that others suspect, because no outcome has arrived.
-    LookInto,
+    FallbackProbe,
 }
 
-impl Step {
+impl ProbeStep {
     pub(super) const ALL: [Self; 7] = [
-        Self::AskWatched,
-        Self::AskDoubted,
-        Self::Accuse,
-        Self::Insist,
-        Self::Verdict,
+        Self::ProbeMonitored,
+        Self::RepeatProbe,
+        Self::Suspect,
+        Self::PingSuspect,
+        Self::DeclareDown,
         Self::CheckVerdict,
-        Self::LookInto,
+        Self::FallbackProbe,
     ];
 }
 
 /// The timers ordered by deadline, and the local health derived from how promptly they fire.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    queue: BTreeSet<(Duration, Alarm)>,
-    deadlines: BTreeMap<Alarm, Duration>,
-    /// The number of pending [`Step::Accuse`] timers.
-    accusations: usize,
+    queue: BTreeSet<(Duration, LivenessTimer)>,
+    deadlines: BTreeMap<LivenessTimer, Duration>,
+    /// The number of pending [`ProbeStep::Suspect`] timers.
+    active_probes: usize,
     health: u32,
     /// The members that failed to answer a probe since the last answered one.
     missed: BTreeSet<NodeId>,
-    deafness: u32,
+    probe_penalty: u32,
 }
 
 impl Timers {
     /// Schedules a timer, replacing its previous deadline.
-    pub(super) fn set(&mut self, deadline: Duration, alarm: Alarm) {
-        self.cancel(alarm);
-        self.queue.insert((deadline, alarm));
-        self.deadlines.insert(alarm, deadline);
-        self.accusations += usize::from(matches!(alarm, Alarm::About(_, Step::Accuse)));
+    pub(super) fn set(&mut self, deadline: Duration, timer: LivenessTimer) {
+        self.cancel(timer);
+        self.queue.insert((deadline, timer));
+        self.deadlines.insert(timer, deadline);
+        self.active_probes +=
+            usize::from(matches!(timer, LivenessTimer::Member(_, ProbeStep::Suspect)));
     }
 
     /// Schedules a timer, unless it is already set for an earlier time.
-    pub(super) fn set_by(&mut self, deadline: Duration, alarm: Alarm) {
-        if self.deadlines.get(&alarm).is_none_or(|set| deadline < *set) {
-            self.set(deadline, alarm);
+    pub(super) fn set_no_later_than(&mut self, deadline: Duration, timer: LivenessTimer) {
+        if self.deadlines.get(&timer).is_none_or(|set| deadline < *set) {
+            self.set(deadline, timer);
         }
     }
 
-    pub(super) fn cancel(&mut self, alarm: Alarm) {
-        if let Some(deadline) = self.deadlines.remove(&alarm) {
-            self.queue.remove(&(deadline, alarm));
-            self.accusations -= usize::from(matches!(alarm, Alarm::About(_, Step::Accuse)));
+    pub(super) fn cancel(&mut self, timer: LivenessTimer) {
+        if let Some(deadline) = self.deadlines.remove(&timer) {
+            self.queue.remove(&(deadline, timer));
+            self.active_probes -=
+                usize::from(matches!(timer, LivenessTimer::Member(_, ProbeStep::Suspect)));
         }
     }
 
-    pub(super) fn cancel_all(&mut self, node: NodeId, steps: &[Step]) {
-        steps.iter().for_each(|step| self.cancel(Alarm::About(node, *step)));
+    pub(super) fn cancel_all(&mut self, node: NodeId, steps: &[ProbeStep]) {
+        steps.iter().for_each(|step| self.cancel(LivenessTimer::Member(node, *step)));
     }
 
-    pub(super) fn is_set(&self, alarm: Alarm) -> bool {
-        self.deadlines.contains_key(&alarm)
+    pub(super) fn is_set(&self, timer: LivenessTimer) -> bool {
+        self.deadlines.contains_key(&timer)
     }
 
     /// Returns the number of members that are being probed but are not suspected yet.
-    pub(super) fn accusations(&self) -> usize {
-        self.accusations
+    pub(super) fn active_probes(&self) -> usize {
+        self.active_probes
     }
 
     pub(super) fn next_deadline(&self) -> Option<Duration> {
@@ -119,13 +121,13 @@ impl Timers {
     }
 
     /// Removes and returns the next timer that is due.
-    pub(super) fn due(&mut self, now: Duration) -> Option<Alarm> {
-        let (_, alarm) = *self.queue.first().filter(|(deadline, _)| *deadline <= now)?;
-        self.cancel(alarm);
-        if alarm == Alarm::Beat {
+    pub(super) fn pop_due(&mut self, now: Duration) -> Option<LivenessTimer> {
+        let (_, timer) = *self.queue.first().filter(|(deadline, _)| *deadline <= now)?;
+        self.cancel(timer);
+        if timer == LivenessTimer::Heartbeat {
             self.health = self.health.saturating_sub(1);
         }
-        Some(alarm)
+        Some(timer)
     }
 
     #[cfg(test)]
@@ -133,31 +135,34 @@ impl Timers {
         self.queue.len()
     }
 
-    /// Detects a stall of this host: a timer is overdue by [`STALL`] or more.
+    /// Detects a stall of this host: a timer is overdue by [`STALL_THRESHOLD`] or more.
     ///
     /// The host was not receiving during the stall, so the silence is not held against any member
     /// and all timers are shifted by its length. Repeated stalls lengthen the timeouts up to
     /// ninefold. This is the Local Health Multiplier of Dadgar et al., "Lifeguard: Local Health
     /// Awareness for More Accurate Failure Detection" (2018), section IV-A.
-    pub(super) fn notice_stall(&mut self, now: Duration) {
+    pub(super) fn detect_stall(&mut self, now: Duration) {
         let Some(late) = self.next_deadline().and_then(|due| now.checked_sub(due)) else {
             return;
         };
-        if late < STALL {
+        if late < STALL_THRESHOLD {
             return;
         }
         // One step more than the next heartbeat will subtract.
         self.health = (self.health + 2).min(HEALTH_WORST);
         // The heartbeat is not postponed, because its receiver has already waited long enough.
-        let moved = self.deadlines.iter_mut().filter(|(alarm, _)| **alarm != Alarm::Beat);
+        let moved =
+            self.deadlines.iter_mut().filter(|(timer, _)| **timer != LivenessTimer::Heartbeat);
         moved.for_each(|(_, deadline)| *deadline += late);
-        self.deadlines.entry(Alarm::Beat).and_modify(|deadline| *deadline = now.max(*deadline));
-        self.queue = self.deadlines.iter().map(|(alarm, deadline)| (*deadline, *alarm)).collect();
+        self.deadlines
+            .entry(LivenessTimer::Heartbeat)
+            .and_modify(|deadline| *deadline = now.max(*deadline));
+        self.queue = self.deadlines.iter().map(|(timer, deadline)| (*deadline, *timer)).collect();
     }
 
     /// Raises the local health score to at least `health`. It recovers as heartbeats are sent on
     /// time.
-    pub(super) fn presume_late(&mut self, health: u32) {
+    pub(super) fn assume_slow(&mut self, health: u32) {
         self.health = self.health.max(health.min(HEALTH_WORST));
     }
 
@@ -168,12 +173,12 @@ impl Timers {
     /// response shortens it. These are Lifeguard's failed probes, counted only if one member cannot
     /// explain them. The probe rate is unaffected, so a truly isolated host finds out in bounded
     /// time.
-    pub(super) fn judge_probe(&mut self, node: NodeId, answered: bool) {
+    pub(super) fn record_probe(&mut self, node: NodeId, answered: bool) {
         if answered {
             self.missed.clear();
-            self.deafness = self.deafness.saturating_sub(1);
+            self.probe_penalty = self.probe_penalty.saturating_sub(1);
         } else if self.missed.insert(node) && self.missed.len() > 1 {
-            self.deafness = (self.deafness + 1).min(DEAFNESS_WORST);
+            self.probe_penalty = (self.probe_penalty + 1).min(PROBE_PENALTY_MAX);
         }
     }
 
@@ -182,8 +187,8 @@ impl Timers {
     }
 
     /// Returns the factor for the suspicion timeout.
-    pub(super) fn verdict_multiplier(&self) -> u32 {
-        1 + (self.health + self.deafness).min(HEALTH_WORST)
+    pub(super) fn suspicion_multiplier(&self) -> u32 {
+        1 + (self.health + self.probe_penalty).min(HEALTH_WORST)
     }
 
     /// Returns the local health multiplier for all other timeouts.
@@ -199,48 +204,48 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_stall_moves_all_alarms_and_keeps_their_distance() {
+    fn stall_shifts_all_timers_equally() {
         let mut timers = Timers::default();
-        timers.set(100 * MS, Alarm::Seek);
-        timers.set(300 * MS, Alarm::Gossip);
-        timers.notice_stall(5_000 * MS);
-        assert_eq!(timers.due(5_000 * MS), Some(Alarm::Seek));
-        assert_eq!(timers.due(5_199 * MS), None);
-        assert_eq!(timers.due(5_200 * MS), Some(Alarm::Gossip));
+        timers.set(100 * MS, LivenessTimer::Reconnect);
+        timers.set(300 * MS, LivenessTimer::Gossip);
+        timers.detect_stall(5_000 * MS);
+        assert_eq!(timers.pop_due(5_000 * MS), Some(LivenessTimer::Reconnect));
+        assert_eq!(timers.pop_due(5_199 * MS), None);
+        assert_eq!(timers.pop_due(5_200 * MS), Some(LivenessTimer::Gossip));
         assert!(timers.multiplier() > 1);
     }
 
     #[test]
-    fn only_several_silent_members_in_a_row_make_a_verdict_slower() {
+    fn only_consecutive_silent_members_extend_suspicion() {
         let mut timers = Timers::default();
         let id = |n: u8| NodeId([n; 32]);
         for _ in 0..5 {
-            timers.judge_probe(id(1), false);
+            timers.record_probe(id(1), false);
         }
-        assert_eq!(timers.verdict_multiplier(), 1, "it may well be dead");
-        timers.judge_probe(id(2), false);
-        assert_eq!(timers.verdict_multiplier(), 2);
-        timers.judge_probe(id(3), true);
-        assert_eq!(timers.verdict_multiplier(), 1);
+        assert_eq!(timers.suspicion_multiplier(), 1, "it may well be dead");
+        timers.record_probe(id(2), false);
+        assert_eq!(timers.suspicion_multiplier(), 2);
+        timers.record_probe(id(3), true);
+        assert_eq!(timers.suspicion_multiplier(), 1);
         for n in 0..100 {
-            timers.judge_probe(id(n), false);
+            timers.record_probe(id(n), false);
         }
-        assert_eq!(timers.verdict_multiplier(), 1 + DEAFNESS_WORST);
+        assert_eq!(timers.suspicion_multiplier(), 1 + PROBE_PENALTY_MAX);
         assert_eq!(timers.multiplier(), 1, "it goes on asking");
     }
 
     #[test]
-    fn health_comes_back_with_beats_in_time() {
+    fn health_recovers_with_timely_heartbeats() {
         let mut timers = Timers::default();
         for n in 0..20 {
-            timers.set(n * 1_000 * MS, Alarm::Seek);
-            timers.notice_stall((n * 1_000 + 500) * MS);
-            assert!(timers.due((n * 1_000 + 500) * MS).is_some());
+            timers.set(n * 1_000 * MS, LivenessTimer::Reconnect);
+            timers.detect_stall((n * 1_000 + 500) * MS);
+            assert!(timers.pop_due((n * 1_000 + 500) * MS).is_some());
         }
         assert_eq!(timers.multiplier(), 1 + HEALTH_WORST);
         for n in 0..10 {
-            timers.set(n * MS, Alarm::Beat);
-            timers.due(n * MS);
+            timers.set(n * MS, LivenessTimer::Heartbeat);
+            timers.pop_due(n * MS);
         }
         assert_eq!(timers.multiplier(), 1);
     }

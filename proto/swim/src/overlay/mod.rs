@@ -1,6 +1,6 @@
 //! The overlay network: chooses the *active view*, the members that a node stays connected to.
 //!
-//! With up to [`KEPT_MAX`] other members, the nodes form a full mesh. In a larger cluster each node
+//! With up to [`ACTIVE_VIEW_MAX`] other members, the nodes form a full mesh. In a larger cluster each node
 //! keeps about sixteen connections, and opens others on demand:
 //!
 //! - **Ring neighbours.** Its predecessor and successor on the ring of IDs. These and the node
@@ -29,15 +29,15 @@ use peerage_types::id::NodeId;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-pub use ring::{Ring, Seat, Side};
-pub(crate) use ring::{leading_bits, mixed};
-pub use upkeep::{DIALLED_WITHIN, Held, IDLE, Upkeep, dials_first};
+pub use ring::{Ring, RingIndex, Side};
+pub(crate) use ring::{leading_bits, mix64};
+pub use upkeep::{DIALLED_WITHIN, IDLE_TIMEOUT, OpenConnection, Upkeep, dials_first};
 
 /// Default maximum size of the active view.
-pub const KEPT_MAX: usize = 48;
+pub const ACTIVE_VIEW_MAX: usize = 48;
 
 /// The smallest configurable active view: the ring of IDs and one random ring.
-pub const KEPT_MIN: usize = 4;
+pub const ACTIVE_VIEW_MIN: usize = 4;
 
 /// Maximum number of members that exchange node metadata with each other. Larger clusters are split
 /// into *circles* of IDs that share their leading bits.
@@ -57,7 +57,7 @@ const NEAR_MAX: usize = 4;
 /// factor and (below) this margin longer than its own. The margin keeps all members of one site
 /// equal.
 const NEAR_FACTOR: u32 = 3;
-const NEAR_BY: Duration = Duration::from_millis(5);
+const NEAR_MARGIN: Duration = Duration::from_millis(5);
 
 /// A member's state according to the failure detector, reduced to what the overlay needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub enum Presence {
 
 /// The active view: the members that a node stays connected to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct ActiveView {
     /// Whether the cluster is too large for a full mesh.
     pub is_partial: bool,
     /// The members of the view, sorted. None is known to be away.
@@ -83,16 +83,16 @@ pub struct Kept {
     pub next: Option<NodeId>,
 }
 
-impl Kept {
+impl ActiveView {
     /// Returns whether `node` is in the active view.
-    pub fn has(&self, node: &NodeId) -> bool {
+    pub fn contains(&self, node: &NodeId) -> bool {
         self.members.binary_search(node).is_ok()
     }
 
     /// Returns up to `count` members to gossip to: the ring successor and random others. The ring
     /// ensures that an update reaches every member, and the random ones that it takes log N steps.
-    pub fn relays(&self, count: usize, rng: &mut impl Rng) -> Vec<NodeId> {
-        let next = self.next.filter(|next| self.has(next) || self.alive.is_empty());
+    pub fn gossip_targets(&self, count: usize, rng: &mut impl Rng) -> Vec<NodeId> {
+        let next = self.next.filter(|next| self.contains(next) || self.alive.is_empty());
         let random = self.alive.sample(rng, count).copied().filter(|node| Some(*node) != next);
         next.into_iter().chain(random).take(count).collect()
     }
@@ -102,27 +102,27 @@ impl Kept {
 #[derive(Debug)]
 pub struct Overlay {
     ring: Ring,
-    me: Seat,
-    kept_max: usize,
+    me: RingIndex,
+    view_max: usize,
     /// The presence of each member, by ring index.
     presences: Vec<Presence>,
     /// The successor and predecessor on each ring; empty in a full mesh.
-    neighbours: Vec<[Option<Seat>; 2]>,
+    neighbours: Vec<[Option<RingIndex>; 2]>,
     /// The nearest live successor and predecessor on the ring of IDs.
-    watched: [Option<Seat>; 2],
+    monitored: [Option<RingIndex>; 2],
     /// Members that could not be dialed. The next members on their rings replace them.
     unreached: BTreeSet<NodeId>,
     /// Measured round-trip times. Bounded by the roster.
     rtts: BTreeMap<NodeId, Duration>,
-    kept: Kept,
+    view: ActiveView,
     /// The ring indexes of the active view, sorted.
-    seats: Vec<Seat>,
+    view_indexes: Vec<RingIndex>,
     /// The work needed to bring the active view up to date.
-    due: Due,
+    pending: PendingRefresh,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Due {
+enum PendingRefresh {
     Nothing,
     /// Rebuild the view from the known neighbours.
     List,
@@ -133,78 +133,82 @@ enum Due {
 const SIDES: [Side; 2] = [Side::After, Side::Before];
 
 impl Overlay {
-    /// Creates the overlay of a lone node. `kept_max` limits the active view, and is raised to at
-    /// least [`KEPT_MIN`].
+    /// Creates the overlay of a lone node. `view_max` limits the active view, and is raised to at
+    /// least [`ACTIVE_VIEW_MIN`].
     pub fn new(me: NodeId, kept_max: usize) -> Self {
         Self {
             ring: Ring::from_iter([me]),
             me: 0,
-            kept_max: kept_max.max(KEPT_MIN),
+            view_max: kept_max.max(ACTIVE_VIEW_MIN),
             presences: vec![Presence::Away],
             neighbours: Vec::new(),
-            watched: [None; 2],
+            monitored: [None; 2],
             unreached: BTreeSet::new(),
             rtts: BTreeMap::new(),
-            kept: Kept::default(),
-            seats: Vec::new(),
-            due: Due::Nothing,
+            view: ActiveView::default(),
+            view_indexes: Vec::new(),
+            pending: PendingRefresh::Nothing,
         }
     }
 
     /// Replaces the member set. `presence` gives the state for each ring index.
-    pub fn members(&mut self, ring: Ring, presence: impl Fn(Seat) -> Presence) {
-        (self.ring, self.me) = ring.with(self.ring.ids()[self.me]);
+    pub fn set_members(&mut self, ring: Ring, presence: impl Fn(RingIndex) -> Presence) {
+        (self.ring, self.me) = ring.with_node(self.ring.ids()[self.me]);
         let of = |seat| if seat == self.me { Presence::Away } else { presence(seat) };
         self.presences = (0..self.ring.ids().len()).map(of).collect();
-        self.unreached.retain(|node| self.ring.seat(node).is_some());
-        self.rtts.retain(|node, _| self.ring.seat(node).is_some());
-        self.watched = SIDES.map(|side| self.nearest_alive(side));
-        self.due = Due::Search;
-        self.settle();
+        self.unreached.retain(|node| self.ring.index_of(node).is_some());
+        self.rtts.retain(|node, _| self.ring.index_of(node).is_some());
+        self.monitored = SIDES.map(|side| self.nearest_alive(side));
+        self.pending = PendingRefresh::Search;
+        self.refresh();
     }
 
     /// Updates the presence of the member at `seat`, which must not be this node.
-    pub fn stands(&mut self, seat: Seat, presence: Presence) {
+    pub fn set_presence(&mut self, seat: RingIndex, presence: Presence) {
         let before = std::mem::replace(&mut self.presences[seat], presence);
         for (index, side) in SIDES.into_iter().enumerate() {
-            let steps = |seat| self.ring.steps(self.me, seat, side);
-            self.watched[index] = match self.watched[index] {
+            let steps = |seat| self.ring.distance(self.me, seat, side);
+            self.monitored[index] = match self.monitored[index] {
                 Some(watched) if watched == seat => self.nearest_alive(side),
                 Some(watched) if steps(watched) < steps(seat) => continue,
                 _ if presence == Presence::Alive => Some(seat),
                 _ => continue,
             };
-            self.due = self.due.max(Due::List);
+            self.pending = self.pending.max(PendingRefresh::List);
         }
         if presence == Presence::Away {
             self.unreached.remove(&self.ring.ids()[seat]);
         } else if before == Presence::Away {
-            self.offer(seat);
+            self.consider_neighbour(seat);
         }
         // A member that appeared since the last rebuild may be a neighbour without being in the
         // view yet.
         let is_neighbour = self.neighbours.iter().any(|pair| pair.contains(&Some(seat)));
-        if is_neighbour || self.seats.binary_search(&seat).is_ok() {
-            let due = if presence == Presence::Away { Due::Search } else { Due::List };
-            self.due = self.due.max(due);
+        if is_neighbour || self.view_indexes.binary_search(&seat).is_ok() {
+            let due = if presence == Presence::Away {
+                PendingRefresh::Search
+            } else {
+                PendingRefresh::List
+            };
+            self.pending = self.pending.max(due);
         }
     }
 
     /// Records an established connection to a member and its round-trip time.
-    pub fn measured(&mut self, node: NodeId, rtt: Duration) {
-        let Some(seat) = self.ring.seat(&node).filter(|seat| *seat != self.me) else { return };
+    pub fn record_rtt(&mut self, node: NodeId, rtt: Duration) {
+        let Some(seat) = self.ring.index_of(&node).filter(|seat| *seat != self.me) else { return };
         if self.unreached.remove(&node) && self.presences[seat] != Presence::Away {
-            self.offer(seat);
+            self.consider_neighbour(seat);
         }
         if self.rtts.insert(node, rtt).is_none() {
-            self.due = self.due.max(Due::List);
+            self.pending = self.pending.max(PendingRefresh::List);
         }
     }
 
     /// Records that dialing a member failed.
-    pub fn unreached(&mut self, node: NodeId) {
-        if self.kept.is_partial && self.kept.has(&node) && self.unreached.insert(node) {
-            self.due = Due::Search;
+    pub fn record_dial_failure(&mut self, node: NodeId) {
+        if self.view.is_partial && self.view.contains(&node) && self.unreached.insert(node) {
+            self.pending = PendingRefresh::Search;
         }
     }
 
@@ -214,56 +218,56 @@ impl Overlay {
     }
 
     /// Returns the nearest live member on one side of the ring of IDs.
-    pub fn watched(&self, side: Side) -> Option<NodeId> {
-        self.watched[usize::from(side == Side::Before)].map(|seat| self.ring.ids()[seat])
+    pub fn monitored(&self, side: Side) -> Option<NodeId> {
+        self.monitored[usize::from(side == Side::Before)].map(|seat| self.ring.ids()[seat])
     }
 
-    /// Returns the active view as of the last [`Overlay::settle`].
-    pub fn kept(&self) -> &Kept {
-        &self.kept
+    /// Returns the active view as of the last [`Overlay::refresh`].
+    pub fn active_view(&self) -> &ActiveView {
+        &self.view
     }
 
     /// Brings the active view up to date. Call it once after a batch of inputs.
-    pub fn settle(&mut self) {
-        let is_partial = self.ring.ids().len() - 1 > self.kept_max;
-        match std::mem::replace(&mut self.due, Due::Nothing) {
-            Due::Nothing => return,
-            Due::List => {}
-            Due::Search => {
-                let rings = if is_partial { RINGS_MAX.min(self.kept_max / 2) } else { 0 };
+    pub fn refresh(&mut self) {
+        let is_partial = self.ring.ids().len() - 1 > self.view_max;
+        match std::mem::replace(&mut self.pending, PendingRefresh::Nothing) {
+            PendingRefresh::Nothing => return,
+            PendingRefresh::List => {}
+            PendingRefresh::Search => {
+                let rings = if is_partial { RINGS_MAX.min(self.view_max / 2) } else { 0 };
                 self.neighbours = vec![[None; 2]; rings];
                 for seat in 0..self.presences.len() {
                     if self.presences[seat] != Presence::Away {
-                        self.offer(seat);
+                        self.consider_neighbour(seat);
                     }
                 }
-                self.due = Due::Nothing;
+                self.pending = PendingRefresh::Nothing;
             }
         }
-        let is_there = |seat: &Seat| self.presences[*seat] != Presence::Away;
-        let mut seats: BTreeSet<Seat> = match is_partial {
+        let is_there = |seat: &RingIndex| self.presences[*seat] != Presence::Away;
+        let mut seats: BTreeSet<RingIndex> = match is_partial {
             true => self.neighbours.iter().flatten().flatten().copied().collect(),
             false => (0..self.presences.len()).filter(is_there).collect(),
         };
-        seats.extend(self.near(&seats));
-        let id = |seat: &Seat| self.ring.ids()[*seat];
-        let is_alive = |seat: &&Seat| self.presences[**seat] == Presence::Alive;
-        self.kept = Kept {
+        seats.extend(self.nearby_members(&seats));
+        let id = |seat: &RingIndex| self.ring.ids()[*seat];
+        let is_alive = |seat: &&RingIndex| self.presences[**seat] == Presence::Alive;
+        self.view = ActiveView {
             is_partial,
             members: seats.iter().map(id).collect(),
             alive: seats.iter().filter(is_alive).map(id).collect(),
-            next: self.watched(Side::After),
+            next: self.monitored(Side::After),
         };
-        self.seats = seats.into_iter().collect();
+        self.view_indexes = seats.into_iter().collect();
     }
 
-    fn nearest_alive(&self, side: Side) -> Option<Seat> {
+    fn nearest_alive(&self, side: Side) -> Option<RingIndex> {
         self.ring.around(self.me, side).find(|seat| self.presences[*seat] == Presence::Alive)
     }
 
     /// Makes a member the neighbour on each ring on which it is closer than the current one.
-    fn offer(&mut self, seat: Seat) {
-        self.due = self.due.max(Due::List);
+    fn consider_neighbour(&mut self, seat: RingIndex) {
+        self.pending = self.pending.max(PendingRefresh::List);
         // Neighbours on the ring of IDs stay, even if they can only be reached through others.
         let is_unreached = self.unreached.contains(&self.ring.ids()[seat]);
         let rings = if is_unreached { self.neighbours.len().min(1) } else { self.neighbours.len() };
@@ -278,12 +282,12 @@ impl Overlay {
     }
 
     /// Returns a member's position on one ring. All nodes compute the same value.
-    fn position(&self, ring: usize, seat: Seat) -> u64 {
+    fn position(&self, ring: usize, seat: RingIndex) -> u64 {
         if ring == 0 {
             return seat as u64;
         }
         let id = leading_bits(&self.ring.ids()[seat]);
-        let hash = mixed(id ^ mixed(ring as u64));
+        let hash = mix64(id ^ mix64(ring as u64));
         let bits = circle_bits(self.ring.ids().len());
         let of_circle =
             if ring.is_multiple_of(CIRCLE_RING_EVERY) { !(u64::MAX >> bits) } else { 0 };
@@ -291,21 +295,22 @@ impl Overlay {
     }
 
     /// Returns the nearby members to add to the view, in addition to `kept`.
-    fn near(&self, kept: &BTreeSet<Seat>) -> Vec<Seat> {
-        let rtt = |seat: &Seat| self.rtt(&self.ring.ids()[*seat]);
+    fn nearby_members(&self, kept: &BTreeSet<RingIndex>) -> Vec<RingIndex> {
+        let rtt = |seat: &RingIndex| self.rtt(&self.ring.ids()[*seat]);
         let mut usual: Vec<Duration> = kept.iter().filter_map(rtt).collect();
         usual.sort_unstable();
         let Some(usual) = usual.get(usual.len() / 2) else { return Vec::new() };
         let is_near = |(node, rtt): &(&NodeId, &Duration)| {
-            (**rtt * NEAR_FACTOR).max(**rtt + NEAR_BY) <= *usual && !self.unreached.contains(node)
+            (**rtt * NEAR_FACTOR).max(**rtt + NEAR_MARGIN) <= *usual
+                && !self.unreached.contains(node)
         };
-        let mut near: Vec<(Duration, Seat)> = (self.rtts.iter().filter(is_near))
-            .filter_map(|(node, rtt)| Some((*rtt, self.ring.seat(node)?)))
+        let mut near: Vec<(Duration, RingIndex)> = (self.rtts.iter().filter(is_near))
+            .filter_map(|(node, rtt)| Some((*rtt, self.ring.index_of(node)?)))
             .filter(|(_, seat)| self.presences[*seat] == Presence::Alive && !kept.contains(seat))
             .collect();
         near.sort_unstable();
-        let room = NEAR_MAX.min(self.kept_max.saturating_sub(kept.len()));
-        near.into_iter().take(room).map(|(_, seat)| seat).collect()
+        let capacity = NEAR_MAX.min(self.view_max.saturating_sub(kept.len()));
+        near.into_iter().take(capacity).map(|(_, seat)| seat).collect()
     }
 }
 

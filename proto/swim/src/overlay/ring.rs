@@ -6,7 +6,7 @@ use std::sync::Arc;
 use peerage_types::id::NodeId;
 
 /// A member's zero-based position on a [`Ring`]. It changes when the roster changes.
-pub type Seat = usize;
+pub type RingIndex = usize;
 
 /// A direction on a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,14 +23,14 @@ pub struct Ring {
     ids: Arc<[NodeId]>,
     /// A lookup index. The ID space is divided into as many equal buckets as there are members;
     /// this holds the first ring index of each bucket, and the end of the last.
-    parts: Arc<[u32]>,
+    buckets: Arc<[u32]>,
 }
 
 impl FromIterator<NodeId> for Ring {
     fn from_iter<I: IntoIterator<Item = NodeId>>(members: I) -> Self {
         let ids: Arc<[NodeId]> = BTreeSet::from_iter(members).into_iter().collect();
-        let first_of = |part| ids.partition_point(|id| part_of(id, ids.len()) < part) as u32;
-        Self { parts: (0..=ids.len().max(1)).map(first_of).collect(), ids }
+        let first_of = |part| ids.partition_point(|id| bucket_of(id, ids.len()) < part) as u32;
+        Self { buckets: (0..=ids.len().max(1)).map(first_of).collect(), ids }
     }
 }
 
@@ -42,22 +42,22 @@ impl Ring {
 
     /// Returns a member's ring index. IDs are public keys and thus evenly distributed, so this
     /// takes constant time.
-    pub fn seat(&self, node: &NodeId) -> Option<Seat> {
-        let part = part_of(node, self.ids.len());
-        let (first, end) = (self.parts[part] as usize, self.parts[part + 1] as usize);
+    pub fn index_of(&self, node: &NodeId) -> Option<RingIndex> {
+        let part = bucket_of(node, self.ids.len());
+        let (first, end) = (self.buckets[part] as usize, self.buckets[part + 1] as usize);
         self.ids[first..end].binary_search(node).ok().map(|offset| first + offset)
     }
 
     /// Returns the ring with `node` added if necessary, and that node's index.
-    pub fn with(self, node: NodeId) -> (Self, Seat) {
-        match self.seat(&node) {
+    pub fn with_node(self, node: NodeId) -> (Self, RingIndex) {
+        match self.index_of(&node) {
             Some(seat) => (self, seat),
-            None => self.ids.iter().copied().chain([node]).collect::<Self>().with(node),
+            None => self.ids.iter().copied().chain([node]).collect::<Self>().with_node(node),
         }
     }
 
     /// Iterates over all indexes except `from` in one direction, nearest first.
-    pub fn around(&self, from: Seat, side: Side) -> impl Iterator<Item = Seat> + use<> {
+    pub fn around(&self, from: RingIndex, side: Side) -> impl Iterator<Item = RingIndex> + use<> {
         let len = self.ids.len();
         (1..len).map(move |steps| match side {
             Side::After => (from + steps) % len,
@@ -66,7 +66,7 @@ impl Ring {
     }
 
     /// Returns the number of steps from one index to another in the given direction.
-    pub fn steps(&self, from: Seat, to: Seat, side: Side) -> usize {
+    pub fn distance(&self, from: RingIndex, to: RingIndex, side: Side) -> usize {
         let (from, to) = if side == Side::After { (from, to) } else { (to, from) };
         if to >= from { to - from } else { to + self.ids.len() - from }
     }
@@ -80,12 +80,12 @@ pub(crate) fn leading_bits(node: &NodeId) -> u64 {
 
 /// The SplitMix64 finalizer, which maps similar numbers to unrelated ones (Steele, Lea, Flood:
 /// "Fast Splittable Pseudorandom Number Generators", 2014). It is not a cryptographic hash.
-pub(crate) fn mixed(number: u64) -> u64 {
+pub(crate) fn mix64(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)
 }
 
-fn part_of(node: &NodeId, parts: usize) -> usize {
+fn bucket_of(node: &NodeId, parts: usize) -> usize {
     ((u128::from(leading_bits(node)) * parts as u128) >> 64) as usize
 }

@@ -11,25 +11,29 @@ fn ring(members: usize, seed: u64) -> Ring {
     (0..members).map(|_| NodeId(rng.random())).collect()
 }
 
-fn overlay(ring: &Ring, me: Seat, kept_max: usize) -> Overlay {
+fn overlay(ring: &Ring, me: RingIndex, kept_max: usize) -> Overlay {
     let mut overlay = Overlay::new(ring.ids()[me], kept_max);
-    overlay.members(ring.clone(), |_| Presence::Alive);
+    overlay.set_members(ring.clone(), |_| Presence::Alive);
     overlay
 }
 
 /// Returns each member's active view, by ring index.
-fn graph(ring: &Ring, presence: impl Fn(Seat, Seat) -> Presence) -> Vec<Vec<Seat>> {
-    let kept = |me: Seat| {
-        let mut overlay = Overlay::new(ring.ids()[me], KEPT_MAX);
-        overlay.members(ring.clone(), |seat| presence(me, seat));
-        overlay.seats
+fn graph(ring: &Ring, presence: impl Fn(RingIndex, RingIndex) -> Presence) -> Vec<Vec<RingIndex>> {
+    let kept = |me: RingIndex| {
+        let mut overlay = Overlay::new(ring.ids()[me], ACTIVE_VIEW_MAX);
+        overlay.set_members(ring.clone(), |seat| presence(me, seat));
+        overlay.view_indexes
     };
     (0..ring.ids().len()).map(kept).collect()
 }
 
 /// Runs a breadth-first search from `from` over the members that `passes` accepts. Returns the
 /// number reached and the depth.
-fn reach(graph: &[Vec<Seat>], from: Seat, passes: impl Fn(Seat) -> bool) -> (usize, usize) {
+fn reach(
+    graph: &[Vec<RingIndex>],
+    from: RingIndex,
+    passes: impl Fn(RingIndex) -> bool,
+) -> (usize, usize) {
     let (mut reached, mut front, mut steps) = (BTreeSet::from([from]), vec![from], 0);
     loop {
         let next = front.iter().flat_map(|seat| &graph[*seat]).copied();
@@ -42,10 +46,13 @@ fn reach(graph: &[Vec<Seat>], from: Seat, passes: impl Fn(Seat) -> bool) -> (usi
 }
 
 #[test]
-fn each_keeps_each_among_few_and_sixteen_at_most_among_many() {
-    let few = overlay(&ring(KEPT_MAX + 1, 1), 0, KEPT_MAX);
-    assert_eq!((few.kept().members.len(), few.kept().is_partial), (KEPT_MAX, false));
-    for members in [KEPT_MAX + 2, 300, 1_000] {
+fn view_is_full_mesh_when_small_and_bounded_when_large() {
+    let few = overlay(&ring(ACTIVE_VIEW_MAX + 1, 1), 0, ACTIVE_VIEW_MAX);
+    assert_eq!(
+        (few.active_view().members.len(), few.active_view().is_partial),
+        (ACTIVE_VIEW_MAX, false)
+    );
+    for members in [ACTIVE_VIEW_MAX + 2, 300, 1_000] {
         let graph = graph(&ring(members, 1), |_, _| Presence::Alive);
         for (me, kept) in graph.iter().enumerate() {
             assert!((8..=16).contains(&kept.len()), "{} of {members}", kept.len());
@@ -58,7 +65,7 @@ fn each_keeps_each_among_few_and_sixteen_at_most_among_many() {
 }
 
 #[test]
-fn the_survivors_of_a_third_that_dies_at_once_are_connected_before_they_know_of_it() {
+fn overlay_stays_connected_if_a_third_fails_at_once() {
     let graph = graph(&ring(1_000, 2), |_, _| Presence::Alive);
     for seed in 0..200 {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -69,64 +76,74 @@ fn the_survivors_of_a_third_that_dies_at_once_are_connected_before_they_know_of_
 }
 
 #[test]
-fn the_members_of_a_circle_reach_each_other_without_the_others() {
+fn circle_is_connected_on_its_own() {
     let ring = ring(1_200, 3);
     let graph = graph(&ring, |_, _| Presence::Alive);
-    let is_inside = |seat: Seat| leading_bits(&ring.ids()[seat]) >> (64 - circle_bits(1_200)) == 0;
+    let is_inside =
+        |seat: RingIndex| leading_bits(&ring.ids()[seat]) >> (64 - circle_bits(1_200)) == 0;
     let (reached, steps) = reach(&graph, 0, is_inside);
     assert_eq!(reached, (0..1_200).filter(|seat| is_inside(*seat)).count());
     assert!(steps <= 6, "{steps}");
 }
 
 #[test]
-fn a_new_member_moves_only_the_connections_of_its_neighbours() {
+fn new_member_changes_only_its_neighbours_views() {
     let before = ring(300, 4);
-    let (after, _) = before.clone().with(NodeId([7; 32]));
-    let kept = |ring: &Ring, id| overlay(ring, ring.seat(id).unwrap(), KEPT_MAX).kept.members;
+    let (after, _) = before.clone().with_node(NodeId([7; 32]));
+    let kept =
+        |ring: &Ring, id| overlay(ring, ring.index_of(id).unwrap(), ACTIVE_VIEW_MAX).view.members;
     let moved = before.ids().iter().filter(|id| kept(&before, id) != kept(&after, id));
     assert!((8..=16).contains(&moved.count()));
 }
 
 #[test]
-fn a_member_that_cannot_be_dialled_is_replaced_until_it_is_reached() {
+fn undialable_member_is_replaced_until_reached() {
     let ring = ring(300, 5);
-    let mut overlay = overlay(&ring, 0, KEPT_MAX);
-    let before = overlay.kept().clone();
+    let mut overlay = overlay(&ring, 0, ACTIVE_VIEW_MAX);
+    let before = overlay.active_view().clone();
     let (watched, random) = (before.next.unwrap(), before.members[5]);
-    overlay.unreached(watched);
-    overlay.unreached(random);
-    overlay.settle();
-    assert!(overlay.kept().has(&watched) && !overlay.kept().has(&random));
-    assert_eq!(overlay.kept().members.len(), before.members.len());
-    overlay.measured(random, MS);
-    overlay.settle();
-    assert_eq!(*overlay.kept(), before);
+    overlay.record_dial_failure(watched);
+    overlay.record_dial_failure(random);
+    overlay.refresh();
+    assert!(overlay.active_view().contains(&watched) && !overlay.active_view().contains(&random));
+    assert_eq!(overlay.active_view().members.len(), before.members.len());
+    overlay.record_rtt(random, MS);
+    overlay.refresh();
+    assert_eq!(*overlay.active_view(), before);
 }
 
 #[test]
-fn near_members_are_kept_only_where_the_others_are_far() {
+fn nearby_members_are_added_only_if_others_are_far() {
     for (usual, near) in [(40 * MS, NEAR_MAX), (MS, 0)] {
         let ring = ring(300, 6);
-        let mut overlay = overlay(&ring, 0, KEPT_MAX);
-        let before = overlay.kept().clone();
+        let mut overlay = overlay(&ring, 0, ACTIVE_VIEW_MAX);
+        let before = overlay.active_view().clone();
         for node in ring.ids() {
-            overlay.measured(*node, if before.has(node) { usual } else { MS / 10 });
+            overlay.record_rtt(*node, if before.contains(node) { usual } else { MS / 10 });
         }
-        overlay.settle();
-        assert_eq!(overlay.kept().members.len(), before.members.len() + near);
+        overlay.refresh();
+        assert_eq!(overlay.active_view().members.len(), before.members.len() + near);
     }
 }
 
 #[test]
-fn a_node_closes_only_what_it_dialled_and_neither_keeps_nor_uses() {
+fn upkeep_closes_only_own_idle_connections_outside_view() {
     let id = |n| NodeId([n; 32]);
-    let held = |n, dialled, idle| Held { node: id(n), dialled, idle };
-    let held =
-        [held(1, true, IDLE), held(6, true, IDLE), held(7, false, IDLE), held(8, true, IDLE - MS)];
-    let kept = Kept { is_partial: true, members: vec![id(1), id(2), id(4)], ..Kept::default() };
+    let held = |n, dialled, idle| OpenConnection { node: id(n), dialled, idle };
+    let held = [
+        held(1, true, IDLE_TIMEOUT),
+        held(6, true, IDLE_TIMEOUT),
+        held(7, false, IDLE_TIMEOUT),
+        held(8, true, IDLE_TIMEOUT - MS),
+    ];
+    let kept = ActiveView {
+        is_partial: true,
+        members: vec![id(1), id(2), id(4)],
+        ..ActiveView::default()
+    };
     let upkeep = Upkeep { dial: vec![id(4)], expect: vec![id(2)], close: vec![id(6)] };
     assert_eq!(kept.upkeep(id(3), &held), upkeep);
-    assert_eq!(Kept { is_partial: false, ..kept }.upkeep(id(3), &held).close, []);
+    assert_eq!(ActiveView { is_partial: false, ..kept }.upkeep(id(3), &held).close, []);
 }
 
 proptest! {
@@ -136,7 +153,7 @@ proptest! {
     fn each_side_of_any_partition_is_connected(seed in any::<u64>(), share in 0.01..0.99) {
         let mut rng = StdRng::seed_from_u64(seed);
         let sides: Vec<bool> = (0..120).map(|_| rng.random_bool(share)).collect();
-        let seen = |me: Seat, other: Seat| match sides[me] == sides[other] {
+        let seen = |me: RingIndex, other: RingIndex| match sides[me] == sides[other] {
             true => Presence::Alive,
             false => Presence::Away,
         };
@@ -148,33 +165,33 @@ proptest! {
     }
 
     #[test]
-    fn changes_one_by_one_lead_to_the_same_as_a_look_at_all(
-        kept_max in KEPT_MIN..70,
+    fn incremental_updates_match_a_full_rebuild(
+        kept_max in ACTIVE_VIEW_MIN..70,
         changes in prop::collection::vec((1..60_usize, 0..3_usize, any::<bool>()), 0..200),
     ) {
         let ring = ring(60, 7);
         let mut stepwise = overlay(&ring, 0, kept_max);
         for (seat, presence, settles) in changes {
-            stepwise.stands(seat, [Presence::Alive, Presence::Uncertain, Presence::Away][presence]);
+            stepwise.set_presence(seat, [Presence::Alive, Presence::Uncertain, Presence::Away][presence]);
             if settles {
-                stepwise.settle();
+                stepwise.refresh();
             }
         }
-        stepwise.settle();
-        let mut anew = Overlay::new(ring.ids()[0], kept_max);
-        anew.members(ring, |seat| stepwise.presences[seat]);
-        prop_assert!(anew.kept().members.len() <= kept_max);
-        prop_assert_eq!((stepwise.kept(), stepwise.watched), (anew.kept(), anew.watched));
+        stepwise.refresh();
+        let mut rebuilt = Overlay::new(ring.ids()[0], kept_max);
+        rebuilt.set_members(ring, |seat| stepwise.presences[seat]);
+        prop_assert!(rebuilt.active_view().members.len() <= kept_max);
+        prop_assert_eq!((stepwise.active_view(), stepwise.monitored), (rebuilt.active_view(), rebuilt.monitored));
     }
 
     #[test]
-    fn a_ring_finds_its_members_and_no_others(
+    fn ring_lookup_finds_exactly_its_members(
         members in prop::collection::btree_set(any::<u8>(), 0..40),
     ) {
         let ring: Ring = members.iter().map(|n| NodeId([*n; 32])).collect();
         for n in 0..=u8::MAX {
             let seat = members.iter().position(|member| *member == n);
-            prop_assert_eq!(ring.seat(&NodeId([n; 32])), seat);
+            prop_assert_eq!(ring.index_of(&NodeId([n; 32])), seat);
         }
     }
 }

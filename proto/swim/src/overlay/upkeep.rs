@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use peerage_types::id::NodeId;
 
-use super::Kept;
+use super::ActiveView;
 
 /// Idle time after which a connection outside the active view is closed. It is longer than any
 /// caller waits on a silent stream.
-pub const IDLE: Duration = Duration::from_secs(120);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long a node waits for the other side to dial before dialing itself. It is scaled by the
 /// local health multiplier.
@@ -24,7 +24,7 @@ pub fn dials_first(me: NodeId, other: NodeId) -> bool {
 
 /// An open connection to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Held {
+pub struct OpenConnection {
     /// The member at the other end.
     pub node: NodeId,
     /// Whether this node opened the connection.
@@ -45,16 +45,18 @@ pub struct Upkeep {
     pub close: Vec<NodeId>,
 }
 
-impl Kept {
+impl ActiveView {
     /// Returns what node `me` must do, given its open connections.
     ///
     /// Only the node that dialed closes a connection. If the other end has it in its own active
     /// view, that end dials again and the connection then stays open.
-    pub fn upkeep(&self, me: NodeId, held: &[Held]) -> Upkeep {
+    pub fn upkeep(&self, me: NodeId, held: &[OpenConnection]) -> Upkeep {
         let connected: BTreeSet<NodeId> = held.iter().map(|held| held.node).collect();
         let missing = self.members.iter().filter(|node| !connected.contains(node));
         let (dial, expect) = missing.partition(|node| dials_first(me, **node));
-        let is_unused = |held: &&Held| held.dialled && held.idle >= IDLE && !self.has(&held.node);
+        let is_unused = |held: &&OpenConnection| {
+            held.dialled && held.idle >= IDLE_TIMEOUT && !self.contains(&held.node)
+        };
         let close = held.iter().filter(|_| self.is_partial).filter(is_unused);
         Upkeep { dial, expect, close: close.map(|held| held.node).collect() }
     }

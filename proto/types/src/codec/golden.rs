@@ -13,13 +13,13 @@ use data_encoding::HEXLOWER;
 const LINE_BYTES: usize = 48;
 
 /// Asserts that bytes decode to the expected value.
-type Reads = dyn Fn(&[u8]);
+type DecodeCheck = dyn Fn(&[u8]);
 
 /// A named value with its encoding.
 pub struct Sample {
     name: &'static str,
     bytes: Vec<u8>,
-    reads: Box<Reads>,
+    reads: Box<DecodeCheck>,
 }
 
 impl Sample {
@@ -39,7 +39,7 @@ impl Sample {
 /// Asserts that a golden file contains exactly these samples, that each decodes to its value, and
 /// that each value still encodes to the same bytes. On failure, prints the file as it would be now.
 #[track_caller]
-pub fn holds(file: &str, samples: &[Sample]) {
+pub fn assert_golden(file: &str, samples: &[Sample]) {
     let mut golden: BTreeMap<&str, String> = BTreeMap::new();
     let mut name = "";
     for line in file.lines() {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::keys::{SealingId, SealingKey};
-use super::sealed::{EpochKey, Place, epoch_of};
+use super::sealed::{EpochKey, SecretLocation, epoch_of};
 use crate::id::NodeId;
 
 /// An encrypted string, with its key wrapped for each node that may read it.
@@ -20,7 +20,7 @@ pub struct Envelope {
 impl Envelope {
     /// Encrypts `text` for `nodes`, bound to the location `place`.
     pub fn seal(
-        place: Place,
+        place: SecretLocation,
         text: &str,
         nodes: impl IntoIterator<Item = (NodeId, SealingId)>,
         rng: &mut impl CryptoRng,
@@ -32,7 +32,7 @@ impl Envelope {
     }
 
     /// Decrypts the string. Returns `None` if it was sealed for other nodes or another location.
-    pub fn open(&self, place: Place, me: &NodeId, own: &SealingKey) -> Option<String> {
+    pub fn open(&self, place: SecretLocation, me: &NodeId, own: &SealingKey) -> Option<String> {
         let key =
             own.unwrap(place.datacenter, me, &epoch_of(&self.sealed)?, self.wraps.get(me)?)?;
         serde_json::from_value(key.open(place, &self.sealed)?).ok()

@@ -131,13 +131,13 @@ pub struct Keyring {
     own: SealingKey,
     opened: Mutex<BTreeMap<EpochId, EpochKey>>,
     /// The wrapped keys that are known to unwrap successfully.
-    sound: Mutex<BTreeMap<EpochId, String>>,
+    verified: Mutex<BTreeMap<EpochId, String>>,
 }
 
 impl Keyring {
     /// Creates the keyring for a node's identity key.
     pub fn of(key: &Keypair) -> Self {
-        Self { own: SealingKey::of(key), opened: Mutex::default(), sound: Mutex::default() }
+        Self { own: SealingKey::of(key), opened: Mutex::default(), verified: Mutex::default() }
     }
 
     /// Returns the node's sealing key.
@@ -148,8 +148,8 @@ impl Keyring {
     /// Returns whether a wrapped key can be unwrapped, according to `opens`. A positive result is
     /// cached.
     #[doc(hidden)]
-    pub fn is_sound(&self, epoch: &EpochId, wrap: &str, opens: impl FnOnce() -> bool) -> bool {
-        let sound = || self.sound.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn is_valid_wrap(&self, epoch: &EpochId, wrap: &str, opens: impl FnOnce() -> bool) -> bool {
+        let sound = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         let is_known = sound().get(epoch).is_some_and(|known| known == wrap);
         if !is_known && opens() {
             sound().insert(*epoch, wrap.to_owned());

@@ -10,4 +10,4 @@ mod sealed;
 
 pub use envelope::Envelope;
 pub use keys::{Keyring, SealingId, SealingKey};
-pub use sealed::{EpochId, EpochKey, MARK, Place, epoch_of, is_sealed};
+pub use sealed::{EpochId, EpochKey, MARK, SecretLocation, epoch_of, is_sealed};

@@ -22,7 +22,7 @@ const NONCE_LEN: usize = 24;
 
 /// Plaintexts are padded to a multiple of this many bytes, so that a password's length does not
 /// leak.
-const STEP: usize = 32;
+const PADDING_BLOCK_LEN: usize = 32;
 
 /// Identifies a key epoch: a prefix of the SHA-256 of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,7 @@ impl FromStr for EpochId {
 /// The location of a sealed value. It is authenticated, so the value cannot be decrypted anywhere
 /// else.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'p> {
+pub struct SecretLocation<'p> {
     /// The cluster ID.
     pub datacenter: DataCenterId,
     /// The document.
@@ -55,10 +55,10 @@ pub struct Place<'p> {
     pub field: &'p str,
 }
 
-impl Place<'_> {
+impl SecretLocation<'_> {
     /// Returns the AEAD associated data. The zero-byte separator cannot occur in a path or field
     /// name.
-    fn bytes(&self, epoch: &EpochId) -> Vec<u8> {
+    fn associated_data(&self, epoch: &EpochId) -> Vec<u8> {
         let (path, field) = (self.path.as_bytes(), self.field.as_bytes());
         [b"peerage secret 1", &self.datacenter.0[..], &epoch.0, path, &[0], field].concat()
     }
@@ -84,15 +84,15 @@ impl EpochKey {
     }
 
     /// Encrypts `value`, binding it to its location.
-    pub fn seal(&self, place: Place, value: &Value, rng: &mut impl CryptoRng) -> Value {
+    pub fn seal(&self, place: SecretLocation, value: &Value, rng: &mut impl CryptoRng) -> Value {
         let mut text = Zeroizing::new(value.to_string().into_bytes());
         // JSON ignores trailing spaces.
-        let length = text.len().next_multiple_of(STEP);
+        let length = text.len().next_multiple_of(PADDING_BLOCK_LEN);
         text.resize(length, b' ');
         let mut nonce = [0; NONCE_LEN];
         rng.fill_bytes(&mut nonce);
         let epoch = self.id();
-        let payload = Payload { msg: &text, aad: &place.bytes(&epoch) };
+        let payload = Payload { msg: &text, aad: &place.associated_data(&epoch) };
         let sealed = self.cipher().encrypt(&XNonce::from(nonce), payload);
         let sealed = sealed.expect("a value is far shorter than what one nonce may seal");
         let bytes = BASE64URL_NOPAD.encode(&[&nonce[..], &sealed].concat());
@@ -100,11 +100,11 @@ impl EpochKey {
     }
 
     /// Decrypts a value. Returns `None` unless it was sealed with this key for this location.
-    pub fn open(&self, place: Place, value: &Value) -> Option<Value> {
-        let (epoch, bytes) = parts(value)?;
+    pub fn open(&self, place: SecretLocation, value: &Value) -> Option<Value> {
+        let (epoch, bytes) = split_sealed(value)?;
         let bytes = BASE64URL_NOPAD.decode(bytes.as_bytes()).ok()?;
         let (nonce, sealed) = bytes.split_first_chunk::<NONCE_LEN>()?;
-        let payload = Payload { msg: sealed, aad: &place.bytes(&epoch) };
+        let payload = Payload { msg: sealed, aad: &place.associated_data(&epoch) };
         let text = Zeroizing::new(self.cipher().decrypt(&XNonce::from(*nonce), payload).ok()?);
         serde_json::from_slice(&text).ok()
     }
@@ -122,15 +122,15 @@ impl fmt::Debug for EpochKey {
 
 /// Whether a value is sealed.
 pub fn is_sealed(value: &Value) -> bool {
-    parts(value).is_some()
+    split_sealed(value).is_some()
 }
 
 /// Returns the epoch in which `value` was sealed, or `None` if it is not sealed.
 pub fn epoch_of(value: &Value) -> Option<EpochId> {
-    Some(parts(value)?.0)
+    Some(split_sealed(value)?.0)
 }
 
-fn parts(value: &Value) -> Option<(EpochId, &str)> {
+fn split_sealed(value: &Value) -> Option<(EpochId, &str)> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     let (epoch, bytes) = object.get(MARK)?.as_str()?.split_once('.')?;
     Some((epoch.parse().ok()?, bytes))

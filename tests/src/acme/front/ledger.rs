@@ -7,15 +7,15 @@ use std::ops::Range;
 use serde_json::{Value, json};
 use x509_parser::time::ASN1Time;
 
-use super::log::{Call, Logged, decoded};
+use super::log::{AcmeResource, LoggedRequest, decode_base64url};
 use crate::acme::http::Message;
-use crate::acme::tls::{Issued, serial_in_hex};
+use crate::acme::tls::{IssuedCert, serial_in_hex};
 
 const JSON: &str = "application/json";
 
 /// The features that the proxy adds to pebble.
 #[derive(Debug, Clone, Copy)]
-pub struct Manners {
+pub struct CaFeatures {
     /// Whether it serves renewal information and supports `replaces` (RFC 9773).
     pub has_ari: bool,
     /// Whether a new order for the names of an open order returns that order.
@@ -24,7 +24,7 @@ pub struct Manners {
     pub window_retry_seconds: u64,
 }
 
-impl Default for Manners {
+impl Default for CaFeatures {
     fn default() -> Self {
         Self { has_ari: true, reuses_orders: true, window_retry_seconds: 6 * 3600 }
     }
@@ -33,19 +33,19 @@ impl Default for Manners {
 /// The orders and certificates that have passed through the proxy.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    pub(super) manners: Manners,
+    pub(super) features: CaFeatures,
     /// The renewal window for certificates issued before it, in milliseconds since the Unix epoch.
     pub(super) window: Option<Range<u64>>,
     orders: Vec<Order>,
     /// The index of the order that each known URL belongs to.
     urls: BTreeMap<String, usize>,
     /// Keyed by serial number.
-    certificates: BTreeMap<String, Issued>,
+    certificates: BTreeMap<String, IssuedCert>,
 }
 
 #[derive(Debug)]
 struct Order {
-    request: Logged,
+    request: LoggedRequest,
     url: String,
     /// Pebble's latest representation of the order.
     body: Value,
@@ -58,24 +58,26 @@ impl Ledger {
     }
 
     /// Returns the response to a request that the proxy handles without pebble.
-    pub(super) fn answer(&self, request: &Logged) -> Option<Message> {
+    pub(super) fn intercept(&self, request: &LoggedRequest) -> Option<Message> {
         match request.call {
-            Call::RenewalInfo if self.manners.has_ari => self.renewal_info(&request.url),
-            Call::NewOrder => self.refusal(&request.payload).or_else(|| self.reused(request)),
+            AcmeResource::RenewalInfo if self.features.has_ari => self.renewal_info(&request.url),
+            AcmeResource::NewOrder => {
+                self.reject_order(&request.payload).or_else(|| self.reuse_order(request))
+            }
             _ => None,
         }
     }
 
-    fn refusal(&self, wish: &Value) -> Option<Message> {
-        if wish["profile"].as_str().is_some_and(|name| profiles().get(name).is_none()) {
+    fn reject_order(&self, payload: &Value) -> Option<Message> {
+        if payload["profile"].as_str().is_some_and(|name| profiles().get(name).is_none()) {
             return Some(problem(
                 400,
                 "invalidProfile",
-                &format!("no profile {}", wish["profile"]),
+                &format!("no profile {}", payload["profile"]),
             ));
         }
-        let replaces = wish["replaces"].as_str()?;
-        if !self.manners.has_ari || self.certificate(replaces).is_none() {
+        let replaces = payload["replaces"].as_str()?;
+        if !self.features.has_ari || self.certificate(replaces).is_none() {
             return Some(problem(400, "malformed", "`replaces` names no certificate of this CA"));
         }
         let mut live = self.orders.iter().filter(|order| order.body["status"] != "invalid");
@@ -83,61 +85,63 @@ impl Ledger {
             .then(|| problem(409, "alreadyReplaced", "another order replaces that certificate"))
     }
 
-    fn reused(&self, request: &Logged) -> Option<Message> {
+    fn reuse_order(&self, request: &LoggedRequest) -> Option<Message> {
         let order = self.orders.iter().find(|order| {
-            self.manners.reuses_orders
+            self.features.reuses_orders
                 && matches!(order.body["status"].as_str(), Some("pending" | "ready"))
                 && order.request.names == request.names
                 && order.request.account == request.account
                 && order.request.payload["profile"] == request.payload["profile"]
         })?;
-        Some(Message::reply(201, JSON, &order.body.to_string()).with("location", &order.url))
+        Some(Message::reply(201, JSON, &order.body.to_string()).with_header("location", &order.url))
     }
 
     fn renewal_info(&self, url: &str) -> Option<Message> {
-        let Issued { from_ms, until_ms, .. } = self.certificate(url)?;
+        let IssuedCert { from_ms, until_ms, .. } = self.certificate(url)?;
         let at = |percent| from_ms + (until_ms - from_ms) * percent / 100;
         // A certificate's start time has a resolution of one second.
         let chosen = self.window.clone().filter(|window| from_ms + 1000 <= window.start);
         let Range { start, end } = chosen.unwrap_or(at(66)..at(68));
         let body = json!({"suggestedWindow": {"start": rfc3339(start), "end": rfc3339(end)}});
-        let again = self.manners.window_retry_seconds.to_string();
-        Some(Message::reply(200, JSON, &body.to_string()).with("retry-after", &again))
+        let again = self.features.window_retry_seconds.to_string();
+        Some(Message::reply(200, JSON, &body.to_string()).with_header("retry-after", &again))
     }
 
     /// Returns the certificate whose identifier (RFC 9773, section 4.1) ends `text`.
-    fn certificate(&self, text: &str) -> Option<&Issued> {
-        self.certificates.get(&serial_in_hex(&decoded(&text.rsplit('.').next()?.into())))
+    fn certificate(&self, text: &str) -> Option<&IssuedCert> {
+        self.certificates.get(&serial_in_hex(&decode_base64url(&text.rsplit('.').next()?.into())))
     }
 
     /// Records a successful response from pebble and adds the emulated fields to it.
-    pub(super) fn amend(&mut self, request: &Logged, reply: &mut Message) {
+    pub(super) fn amend(&mut self, request: &LoggedRequest, reply: &mut Message) {
         let mut body = reply.json();
         match (request.call, self.urls.get(&request.url).copied()) {
-            (Call::Directory, _) => {
+            (AcmeResource::Directory, _) => {
                 body["meta"]["profiles"] = profiles();
                 body["meta"]["termsOfService"] = "https://pebble.test/terms".into();
                 body["meta"]["caaIdentities"] = json!(["pebble.test"]);
-                if self.manners.has_ari {
+                if self.features.has_ari {
                     body["renewalInfo"] = request.url.replace("/dir", "/renewal-info").into();
                 }
             }
-            (Call::NewOrder, _) => {
+            (AcmeResource::NewOrder, _) => {
                 let url = reply.header("location").unwrap_or_default().to_owned();
                 self.urls.insert(url.clone(), self.orders.len());
                 self.orders.push(Order { request: request.clone(), url, body: Value::Null });
                 self.amend_order(self.orders.len() - 1, &mut body);
             }
-            (Call::Order | Call::Finalize, Some(order)) => self.amend_order(order, &mut body),
-            (Call::Authorization | Call::Challenge, Some(order)) => {
+            (AcmeResource::Order | AcmeResource::Finalize, Some(order)) => {
+                self.amend_order(order, &mut body)
+            }
+            (AcmeResource::Authorization | AcmeResource::Challenge, Some(order)) => {
                 let challenges = body["challenges"].as_array().into_iter().flatten();
                 self.link(order, challenges.map(|challenge| &challenge["url"]));
                 if body["status"] == "invalid" {
                     self.orders[order].body["status"] = "invalid".into();
                 }
             }
-            (Call::Certificate, _) => {
-                let leaf = Issued::leaf_of(&reply.body);
+            (AcmeResource::Certificate, _) => {
+                let leaf = IssuedCert::leaf_of(&reply.body);
                 self.certificates.insert(leaf.serial.clone(), leaf);
             }
             _ => {}

@@ -12,7 +12,7 @@ use crate::acme::now_ms;
 /// The ACME resource that a request addresses (RFC 8555, section 7.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are those of the RFC")]
-pub enum Call {
+pub enum AcmeResource {
     Directory,
     Nonce,
     NewAccount,
@@ -29,8 +29,8 @@ pub enum Call {
     Unknown,
 }
 
-impl Call {
-    fn at(path: &str) -> Self {
+impl AcmeResource {
+    fn from_path(path: &str) -> Self {
         match path.split('/').nth(1).unwrap_or_default() {
             "dir" => Self::Directory,
             "nonce-plz" => Self::Nonce,
@@ -52,9 +52,9 @@ impl Call {
 
 /// A request received by the CA proxy.
 #[derive(Debug, Clone)]
-pub struct Logged {
+pub struct LoggedRequest {
     /// The ACME resource requested.
-    pub call: Call,
+    pub call: AcmeResource,
     /// The client's address.
     pub from: IpAddr,
     /// Arrival time, in milliseconds since the Unix epoch.
@@ -71,17 +71,18 @@ pub struct Logged {
     pub(super) account: Value,
 }
 
-impl Logged {
+impl LoggedRequest {
     pub(super) fn of(request: &Message, from: IpAddr) -> Self {
         let signed = request.json();
-        let part =
-            |name| serde_json::from_slice::<Value>(&decoded(&signed[name])).unwrap_or_default();
+        let part = |name| {
+            serde_json::from_slice::<Value>(&decode_base64url(&signed[name])).unwrap_or_default()
+        };
         let payload = part("payload");
         let identifiers = payload["identifiers"].as_array().into_iter().flatten();
         let mut names: Vec<_> = identifiers.filter_map(|it| it["value"].as_str()).collect();
         names.sort_unstable();
         Self {
-            call: Call::at(request.path()),
+            call: AcmeResource::from_path(request.path()),
             from,
             at_ms: now_ms(),
             names: names.join(","),
@@ -100,12 +101,12 @@ impl Logged {
     /// Returns the public key in the CSR of a finalize request, encoded like
     /// [`Issued::key`](crate::acme::Issued::key).
     pub fn key(&self) -> String {
-        let der = decoded(&self.payload["csr"]);
+        let der = decode_base64url(&self.payload["csr"]);
         let (_, csr) = X509CertificationRequest::from_der(&der).expect("it holds a CSR");
         HEXLOWER.encode(csr.certification_request_info.subject_pki.raw)
     }
 }
 
-pub(super) fn decoded(text: &Value) -> Vec<u8> {
+pub(super) fn decode_base64url(text: &Value) -> Vec<u8> {
     BASE64URL_NOPAD.decode(text.as_str().unwrap_or_default().as_bytes()).unwrap_or_default()
 }

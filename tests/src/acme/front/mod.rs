@@ -2,9 +2,9 @@
 //!
 //! It forwards the `Host` header, so pebble's URLs and the signed URLs name the proxy.
 
+mod fault;
 mod ledger;
 mod log;
-mod trap;
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::ops::Range;
@@ -16,16 +16,16 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-pub use ledger::Manners;
-pub use log::{Call, Logged};
-pub use trap::{Mishap, Trap};
+pub use fault::{AcmeFault, FaultGuard};
+pub use ledger::CaFeatures;
+pub use log::{AcmeResource, LoggedRequest};
 
 use super::http::Message;
 use super::pebble::Pebble;
-use super::tls::Visit;
+use super::tls::VerifiedClient;
 use crate::netlab::Namespace;
+use fault::FaultRule;
 use ledger::{Ledger, problem};
-use trap::Rule;
 
 /// Number of recent requests printed when a test fails.
 const SHOWN_MAX: usize = 30;
@@ -38,19 +38,19 @@ pub struct Front {
 }
 
 impl Front {
-    /// The error detail of [`Mishap::RateLimit`].
+    /// The error detail of [`AcmeFault::RateLimit`].
     pub const RATE_LIMITED: &str = "too many new orders, see https://pebble.test/unpause?id=7";
 
-    pub(super) fn before(pebble: &Pebble, manners: Manners) -> Self {
+    pub(super) fn start(pebble: &Pebble, features: CaFeatures) -> Self {
         let (host, certificate) = (pebble.host.clone(), pebble.certificate.clone());
         let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).flatten().collect();
         let key = PrivateKeyDer::from_pem_slice(pebble.key.as_bytes()).expect("it is a key");
         let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
         let tls = Arc::new(tls.expect("the key is that of the certificate"));
-        let listener = host.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 443)));
+        let listener = host.run_inside(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 443)));
         let listener = Arc::new(listener.expect("the host is the test's own"));
         let proxy = Arc::new(Proxy { tls, host, certificate, state: Mutex::default() });
-        proxy.state().ledger.manners = manners;
+        proxy.state().ledger.features = features;
         let front = Self { listener: listener.clone(), proxy: proxy.clone() };
         thread::spawn(move || {
             while let Ok((stream, from)) = listener.accept() {
@@ -62,43 +62,43 @@ impl Front {
     }
 
     /// Injects a fault into the next request of this call that has these [names](Logged::names).
-    pub fn once(&self, call: Call, names: &str, mishap: Mishap) -> Trap {
-        self.lay(Rule::new(Some((call, names.to_owned())), mishap))
+    pub fn fail_once(&self, call: AcmeResource, names: &str, fault: AcmeFault) -> FaultGuard {
+        self.add_rule(FaultRule::new(Some((call, names.to_owned())), fault))
     }
 
     /// Injects a fault into all requests.
-    pub fn always(&self, mishap: Mishap) -> Trap {
-        self.lay(Rule::new(None, mishap))
+    pub fn fail_always(&self, fault: AcmeFault) -> FaultGuard {
+        self.add_rule(FaultRule::new(None, fault))
     }
 
-    fn lay(&self, rule: Arc<Rule>) -> Trap {
+    fn add_rule(&self, rule: Arc<FaultRule>) -> FaultGuard {
         self.proxy.state().rules.push(rule.clone());
-        Trap(rule)
+        FaultGuard(rule)
     }
 
     /// Suggests this renewal window, in milliseconds since the Unix epoch, for all certificates
     /// issued before it.
-    pub fn suggest(&self, window: Range<u64>) {
+    pub fn suggest_window(&self, window: Range<u64>) {
         self.proxy.state().ledger.window = Some(window);
     }
 
     /// Returns all requests so far, oldest first.
-    pub fn log(&self) -> Vec<Logged> {
+    pub fn log(&self) -> Vec<LoggedRequest> {
         self.proxy.state().log.clone()
     }
 
     /// Returns the requests of one call.
-    pub fn all(&self, call: Call) -> Vec<Logged> {
+    pub fn all(&self, call: AcmeResource) -> Vec<LoggedRequest> {
         self.proxy.state().log.iter().filter(|request| request.call == call).cloned().collect()
     }
 
     /// Returns the requests of one call for these [names](Logged::names).
-    pub fn requests(&self, call: Call, names: &str) -> Vec<Logged> {
+    pub fn requests(&self, call: AcmeResource, names: &str) -> Vec<LoggedRequest> {
         self.all(call).into_iter().filter(|request| request.names == names).collect()
     }
 
     /// Returns how many requests of one call for these names pebble accepted.
-    pub fn accepted(&self, call: Call, names: &str) -> usize {
+    pub fn accepted(&self, call: AcmeResource, names: &str) -> usize {
         self.requests(call, names).iter().filter(|request| request.is_accepted).count()
     }
 }
@@ -127,8 +127,8 @@ struct Proxy {
 #[derive(Debug, Default)]
 struct State {
     ledger: Ledger,
-    rules: Vec<Arc<Rule>>,
-    log: Vec<Logged>,
+    rules: Vec<Arc<FaultRule>>,
+    log: Vec<LoggedRequest>,
 }
 
 impl Proxy {
@@ -140,17 +140,18 @@ impl Proxy {
         stream.set_nodelay(true)?;
         let tls = ServerConnection::new(self.tls.clone()).map_err(io::Error::other)?;
         let mut client = StreamOwned::new(tls, stream);
-        let mut pebble = Visit::to(&self.host, Pebble::PORT, "localhost", &self.certificate)?;
+        let mut pebble =
+            VerifiedClient::connect(&self.host, Pebble::PORT, "localhost", &self.certificate)?;
         loop {
             let request = Message::read(&mut client, true)?;
-            let (number, rule) = self.state().admit(Logged::of(&request, from));
-            let mishap = rule.as_ref().map(|rule| rule.mishap);
-            let survives = || rule.as_ref().is_none_or(|rule| rule.spring(from));
-            let is_early = matches!(mishap, Some(Mishap::DropRequest | Mishap::HoldRequest));
+            let (number, rule) = self.state().admit(LoggedRequest::of(&request, from));
+            let fault = rule.as_ref().map(|rule| rule.fault);
+            let survives = || rule.as_ref().is_none_or(|rule| rule.trigger(from));
+            let is_early = matches!(fault, Some(AcmeFault::DropRequest | AcmeFault::HoldRequest));
             if is_early && !survives() {
                 return Ok(());
             }
-            let mut reply = match mishap.and_then(refusal) {
+            let mut reply = match fault.and_then(error_response) {
                 Some(refusal) => refusal,
                 None => self.state().reply(number, &request, &mut pebble)?,
             };
@@ -168,9 +169,9 @@ impl Proxy {
 
 impl State {
     /// Logs a request. Returns its index in the log, and the matching fault rule.
-    fn admit(&mut self, mut request: Logged) -> (usize, Option<Arc<Rule>>) {
+    fn admit(&mut self, mut request: LoggedRequest) -> (usize, Option<Arc<FaultRule>>) {
         request.names = self.ledger.names_at(&request.url).unwrap_or(request.names);
-        let caught = self.rules.iter().position(|rule| rule.catches(&request));
+        let caught = self.rules.iter().position(|rule| rule.matches(&request));
         let rule = caught.map(|at| match self.rules[at].only {
             Some(_) => self.rules.remove(at),
             None => self.rules[at].clone(),
@@ -185,14 +186,16 @@ impl State {
         &mut self,
         number: usize,
         request: &Message,
-        pebble: &mut Visit,
+        pebble: &mut VerifiedClient,
     ) -> io::Result<Message> {
         let logged = &mut self.log[number];
-        if let Some(reply) = self.ledger.answer(logged) {
-            let fresh = pebble.ask(&Message::request("HEAD", "/nonce-plz", ""))?;
-            return Ok(reply.with("replay-nonce", fresh.header("replay-nonce").unwrap_or_default()));
+        if let Some(reply) = self.ledger.intercept(logged) {
+            let fresh = pebble.send(&Message::request("HEAD", "/nonce-plz", ""))?;
+            return Ok(
+                reply.with_header("replay-nonce", fresh.header("replay-nonce").unwrap_or_default())
+            );
         }
-        let mut reply = pebble.ask(request)?;
+        let mut reply = pebble.send(request)?;
         logged.is_accepted = reply.status() < 300;
         if logged.is_accepted {
             self.ledger.amend(logged, &mut reply);
@@ -201,12 +204,14 @@ impl State {
     }
 }
 
-fn refusal(mishap: Mishap) -> Option<Message> {
-    let (reply, seconds) = match mishap {
-        Mishap::RateLimit(seconds) => (problem(429, "rateLimited", Front::RATE_LIMITED), seconds),
-        Mishap::Overload(seconds) => (problem(503, "serverInternal", "the CA is busy"), seconds),
-        Mishap::Html => return Some(Message::reply(502, "text/html", "<h1>Bad Gateway</h1>")),
+fn error_response(fault: AcmeFault) -> Option<Message> {
+    let (reply, seconds) = match fault {
+        AcmeFault::RateLimit(seconds) => {
+            (problem(429, "rateLimited", Front::RATE_LIMITED), seconds)
+        }
+        AcmeFault::Overload(seconds) => (problem(503, "serverInternal", "the CA is busy"), seconds),
+        AcmeFault::Html => return Some(Message::reply(502, "text/html", "<h1>Bad Gateway</h1>")),
         _ => return None,
     };
-    Some(reply.with("retry-after", &seconds.to_string()))
+    Some(reply.with_header("retry-after", &seconds.to_string()))
 }

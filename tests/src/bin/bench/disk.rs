@@ -21,14 +21,14 @@ const PAUSE: Duration = Duration::from_millis(150);
 const ATTACH: Duration = Duration::from_secs(2);
 
 /// Makes sequential writes on the first node, and reports bytes written and fsyncs per write.
-pub(crate) fn isolated(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_isolated_writes(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     let agent = &fleet[0];
     write(agent);
     let before = written_bytes(agent.pid());
     write(agent);
     let bytes = (written_bytes(agent.pid()) - before) / f64::from(WRITES);
     cell("one isolated write: written to disk", format!("{bytes:.0} B"));
-    let syncs = syncs_of(agent).map_or("not measured (no strace)".to_owned(), |syncs| {
+    let syncs = count_syncs(agent).map_or("not measured (no strace)".to_owned(), |syncs| {
         format!("{:.1}", f64::from(syncs) / f64::from(WRITES))
     });
     cell("one isolated write: fsyncs", syncs);
@@ -42,7 +42,7 @@ fn write(agent: &Agent) {
 }
 
 /// Counts the agent's sync system calls during the writes. Returns `None` without strace.
-fn syncs_of(agent: &Agent) -> Option<u32> {
+fn count_syncs(agent: &Agent) -> Option<u32> {
     let trace = agent.file("syncs");
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-e", "trace=fsync,fdatasync,sync_file_range,msync", "-o"]);

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::figures::quantile;
-use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes, wake_ups, written_bytes};
+use peerage_tests::process::{anon_rss_bytes, cpu_seconds, rss_bytes, wake_ups, written_bytes};
+use peerage_tests::stats::quantile;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
@@ -21,14 +21,14 @@ const DOCUMENTS: usize = 1000;
 const DOCUMENT_BYTES: usize = 1024;
 
 /// A sample of an agent's monotonic resource counters.
-struct Meter {
+struct ResourceCounters {
     cpu_seconds: f64,
     wake_ups: f64,
     written_bytes: f64,
     traffic_bytes: Option<f64>,
 }
 
-impl Meter {
+impl ResourceCounters {
     fn read(agent: &Agent) -> Self {
         let traffic = agent.status()["traffic"].clone();
         let sum = traffic["bytes_in"].as_f64().zip(traffic["bytes_out"].as_f64());
@@ -42,17 +42,17 @@ impl Meter {
 }
 
 /// Samples the counters before and after a period without activity.
-pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let (mut cpu, mut rss, mut disk, mut traffic) = (vec![], vec![], vec![], vec![]);
     let mut woken = Vec::new();
     for _ in 0..runs {
-        let before: Vec<_> = fleet.iter().map(Meter::read).collect();
+        let before: Vec<_> = fleet.iter().map(ResourceCounters::read).collect();
         let started = Instant::now();
         thread::sleep(WINDOW);
         let seconds = started.elapsed().as_secs_f64();
         for (agent, before) in fleet.iter().zip(before) {
-            let after = Meter::read(agent);
+            let after = ResourceCounters::read(agent);
             cpu.push((after.cpu_seconds - before.cpu_seconds) / seconds * 100.0);
             disk.push((after.written_bytes - before.written_bytes) / seconds * 60.0);
             woken.push((after.wake_ups - before.wake_ups) / seconds);
@@ -66,7 +66,7 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
     let mean = cpu.iter().sum::<f64>() / cpu.len() as f64;
     cell("idle, per agent: CPU (mean)", format!("{mean:.2} %"));
     cell("idle, per agent: memory (RSS)", megabytes(quantile(&rss, 0.5)));
-    cell("idle, per agent: of that in no file", memory(fleet, own_bytes));
+    cell("idle, per agent: of that in no file", median_memory(fleet, anon_rss_bytes));
     cell("idle, per agent: wake-ups", format!("{:.1}/s", quantile(&woken, 0.5)));
     let rate = match traffic.is_empty() {
         true => "not reported".to_owned(),
@@ -77,28 +77,31 @@ pub(crate) fn idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Strin
 }
 
 /// Measures the memory of idle agents with the web UI turned off.
-pub(crate) fn without_web(nodes: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_without_web(nodes: usize, cell: &mut impl FnMut(&str, String)) {
     let agent = |i| Agent::named(&format!("pve-{i}")).env("PEERAGE_WEB", "off");
-    let fleet = Fleet::found_of((1..=nodes).map(agent).collect());
+    let fleet = Fleet::create_from((1..=nodes).map(agent).collect());
     thread::sleep(SETTLE);
     assert!(fleet[0].status()["web"]["port"].is_null(), "the web is off");
-    cell("idle with the web off, per agent: memory (RSS)", memory(&fleet, rss_bytes));
-    cell("idle with the web off, per agent: of that in no file", memory(&fleet, own_bytes));
+    cell("idle with the web off, per agent: memory (RSS)", median_memory(&fleet, rss_bytes));
+    cell(
+        "idle with the web off, per agent: of that in no file",
+        median_memory(&fleet, anon_rss_bytes),
+    );
 }
 
 /// Formats the median of a memory metric over all agents.
-fn memory(fleet: &Fleet, of: fn(u32) -> f64) -> String {
+fn median_memory(fleet: &Fleet, of: fn(u32) -> f64) -> String {
     megabytes(quantile(&Vec::from_iter(fleet.iter().map(|agent| of(agent.pid()))), 0.5))
 }
 
 /// Writes documents, then measures the agents' memory.
-pub(crate) fn documents(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_with_documents(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     for i in 0..DOCUMENTS {
         let agent = &fleet[i % fleet.len()];
         agent.set(&format!("bench/doc-{i:04}"), json!({"text": "x".repeat(DOCUMENT_BYTES)}));
     }
-    fleet.converged();
-    cell("memory (RSS) with 1,000 documents of 1 KB", memory(fleet, rss_bytes));
+    fleet.wait_converged();
+    cell("memory (RSS) with 1,000 documents of 1 KB", median_memory(fleet, rss_bytes));
 }
 
 fn megabytes(bytes: f64) -> String {

@@ -4,15 +4,15 @@
 //! [--runs 5]`. The agents run the binary of the same profile and share this machine's cores, so
 //! the results for large clusters are upper bounds.
 
+mod consumers;
 mod disk;
-mod held;
 mod idle;
 mod mesh;
-mod pages;
-mod programs;
-mod shown;
-mod strangers;
+mod replica_size;
+mod unauthenticated;
 mod users;
+mod web_server;
+mod web_ui;
 mod writes;
 
 use std::thread;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use peerage_tests::arguments::at_least;
-use peerage_tests::figures::quantile;
+use peerage_tests::stats::quantile;
 use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
@@ -48,14 +48,14 @@ const ROWS: [&str; 19] = [
 ];
 
 /// Groups that use at most two agents, whatever the cluster size.
-const OF_FEW: [&str; 3] = ["users", "pages", "held"];
+const SIZE_INDEPENDENT_ROWS: [&str; 3] = ["users", "pages", "held"];
 
 /// Timeout for reaching a measured state.
-const GIVE_UP: Duration = Duration::from_secs(120);
+const STATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Measure the resource use and latency of peerage.
 #[derive(Debug, Parser)]
-struct Plan {
+struct BenchArgs {
     /// Cluster sizes to measure, at least two nodes each
     #[arg(long, value_delimiter = ',', default_value = "3,10,32", value_parser = at_least(2))]
     nodes: Vec<usize>,
@@ -68,26 +68,26 @@ struct Plan {
 }
 
 fn main() {
-    let plan = Plan::parse();
+    let plan = BenchArgs::parse();
     if cfg!(debug_assertions) {
         eprintln!("This is a debug build: its results say nothing about a release build.");
     }
     let mut table = Table::new(&plan.nodes);
     let size = std::fs::metadata(binary::peerage()).map(|metadata| metadata.len()).unwrap_or(0);
-    if plan.rows.iter().any(|row| !OF_FEW.contains(&row.as_str())) {
+    if plan.rows.iter().any(|row| !SIZE_INDEPENDENT_ROWS.contains(&row.as_str())) {
         for &nodes in &plan.nodes {
             measure(nodes, &plan, &mut table);
         }
     }
     let wants = |row: &str| plan.rows.iter().any(|wanted| wanted == row);
     if wants("users") {
-        users::users(plan.runs, &mut cell_of(plan.nodes[0], &mut table));
+        users::measure_local_users(plan.runs, &mut cell_writer(plan.nodes[0], &mut table));
     }
     if wants("pages") {
-        pages::pages(plan.runs, &mut cell_of(plan.nodes[0], &mut table));
+        web_server::measure_web_server(plan.runs, &mut cell_writer(plan.nodes[0], &mut table));
     }
     if wants("held") {
-        held::held(&mut cell_of(plan.nodes[0], &mut table));
+        replica_size::measure_replica_size(&mut cell_writer(plan.nodes[0], &mut table));
     }
     println!("{table}");
     println!("Size of the binary: {:.1} MB", size as f64 / 1e6);
@@ -100,62 +100,65 @@ fn main() {
 }
 
 /// Measures all selected rows at one cluster size.
-fn measure(nodes: usize, plan: &Plan, table: &mut Table) {
+fn measure(nodes: usize, plan: &BenchArgs, table: &mut Table) {
     let wants = |row: &str| plan.rows.iter().any(|wanted| wanted == row);
-    let mut cell = cell_of(nodes, table);
-    let mut fleet =
-        if wants("join") { mesh::join(nodes, plan.runs, &mut cell) } else { Fleet::found(nodes) };
+    let mut cell = cell_writer(nodes, table);
+    let mut fleet = if wants("join") {
+        mesh::measure_join(nodes, plan.runs, &mut cell)
+    } else {
+        Fleet::create(nodes)
+    };
     if wants("cold") {
-        mesh::cold_start(&mut fleet, plan.runs, &mut cell);
+        mesh::measure_cold_start(&mut fleet, plan.runs, &mut cell);
     }
     if wants("write") {
-        writes::single(&fleet, &mut cell);
+        writes::measure_single_writes(&fleet, &mut cell);
     }
     if wants("down") {
-        mesh::down(&mut fleet, plan.runs, &mut cell);
+        mesh::measure_failure_detection(&mut fleet, plan.runs, &mut cell);
     }
     if wants("idle") {
-        idle::idle(&fleet, plan.runs, &mut cell);
+        idle::measure_idle(&fleet, plan.runs, &mut cell);
     }
     if wants("disk") {
-        disk::isolated(&fleet, &mut cell);
+        disk::measure_isolated_writes(&fleet, &mut cell);
     }
     if wants("sustained") {
-        writes::sustained(&fleet, plan.runs, &mut cell);
+        writes::measure_sustained(&fleet, plan.runs, &mut cell);
     }
     if wants("import") {
-        writes::import(&fleet, plan.runs, &mut cell);
+        writes::measure_import(&fleet, plan.runs, &mut cell);
     }
     if wants("strangers") {
-        strangers::strangers(&mut fleet, plan.runs, &mut cell);
+        unauthenticated::measure_under_attack(&mut fleet, plan.runs, &mut cell);
     }
     if wants("shown") {
-        shown::shown(&fleet, &mut cell);
+        web_ui::measure_web_ui(&fleet, &mut cell);
     }
     // The other rows need agents that have not written anything else yet.
     drop(fleet);
     if wants("slow") {
-        writes::beside_a_slow_one(&Fleet::found(nodes), plan.runs, &mut cell);
+        writes::compare_with_slow_member(&Fleet::create(nodes), plan.runs, &mut cell);
     }
     if wants("apart") {
-        writes::beside_lone_agents(nodes, plan.runs, &mut cell);
+        writes::compare_with_unreplicated(nodes, plan.runs, &mut cell);
     }
     if wants("older") {
-        writes::beside_an_older_version(nodes, plan.runs, &mut cell);
+        writes::compare_with_old_version(nodes, plan.runs, &mut cell);
     }
     if wants("webless") {
-        idle::without_web(nodes, &mut cell);
+        idle::measure_without_web(nodes, &mut cell);
     }
     if wants("documents") {
-        idle::documents(&Fleet::found(nodes), &mut cell);
+        idle::measure_with_documents(&Fleet::create(nodes), &mut cell);
     }
     if wants("programs") {
-        programs::programs(nodes, plan.runs, &mut cell);
+        consumers::measure_consumers(nodes, plan.runs, &mut cell);
     }
 }
 
 /// Returns a callback that stores a result for this cluster size and prints it as progress.
-fn cell_of(nodes: usize, table: &mut Table) -> impl FnMut(&str, String) {
+fn cell_writer(nodes: usize, table: &mut Table) -> impl FnMut(&str, String) {
     move |row, figure| {
         eprintln!("N = {nodes}: {row}: {figure}");
         table.set(row, nodes, figure);
@@ -164,11 +167,15 @@ fn cell_of(nodes: usize, table: &mut Table) -> impl FnMut(&str, String) {
 
 /// Returns the time from `started` until every agent has satisfied the predicate. An agent is no
 /// longer polled once it has.
-fn until_all(agents: &[&Agent], started: Instant, right: impl Fn(&Agent) -> bool) -> Duration {
+fn time_until_all(
+    agents: &[&Agent],
+    started: Instant,
+    predicate: impl Fn(&Agent) -> bool,
+) -> Duration {
     let mut waiting: Vec<_> = agents.to_vec();
     while !waiting.is_empty() {
-        assert!(started.elapsed() < GIVE_UP, "{} agents never got there", waiting.len());
-        waiting.retain(|agent| !right(agent));
+        assert!(started.elapsed() < STATE_TIMEOUT, "{} agents never got there", waiting.len());
+        waiting.retain(|agent| !predicate(agent));
         if !waiting.is_empty() {
             thread::sleep(Duration::from_millis(1));
         }
@@ -182,7 +189,7 @@ fn median_ms(measured: &[Duration]) -> String {
 }
 
 /// Formats the median and the 99th percentile, in milliseconds.
-fn cell_ms(measured: &[Duration]) -> String {
+fn median_and_p99_ms(measured: &[Duration]) -> String {
     let worst = quantile(measured, 0.99).as_secs_f64() * 1000.0;
     format!("{}, p99 {worst:.1} ms", median_ms(measured))
 }

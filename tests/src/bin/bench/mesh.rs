@@ -2,19 +2,23 @@
 
 use std::time::{Duration, Instant};
 
-use peerage_tests::figures::with_spread;
-use peerage_tests::fleet::rest;
+use peerage_tests::fleet::wait_for_quiet;
+use peerage_tests::stats::format_median_range;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-use crate::{median_ms, until_all};
+use crate::{median_ms, time_until_all};
 
 /// Pairs of kills per run. Detection time depends on when the next heartbeat is due.
 const KILLS_PER_RUN: usize = 5;
 
 /// Forms a fleet of `nodes` in every run: all but one join at once, then the last one joins.
 /// Returns the last fleet.
-pub(crate) fn join(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String)) -> Fleet {
+pub(crate) fn measure_join(
+    nodes: usize,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) -> Fleet {
     let (mut at_once, mut last_one, mut kept) = (Vec::new(), Vec::new(), None);
     for _ in 0..runs {
         drop(kept.take());
@@ -24,12 +28,12 @@ pub(crate) fn join(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String
         let token = fleet[0].invite(json!({"uses": "any"}));
         let started = Instant::now();
         fleet.join_all(&token);
-        at_once.push(until_all(&all(&fleet), started, sees(nodes - 1)));
+        at_once.push(time_until_all(&all_agents(&fleet), started, sees_alive(nodes - 1)));
 
         let started = Instant::now();
         last.join(&token).expect("the last one joins");
         fleet.push(last);
-        last_one.push(until_all(&all(&fleet), started, sees(nodes)));
+        last_one.push(time_until_all(&all_agents(&fleet), started, sees_alive(nodes)));
         kept = Some(fleet);
     }
     cell("one node joins, until all see all", median_ms(&last_one));
@@ -38,29 +42,37 @@ pub(crate) fn join(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String
 }
 
 /// Kills and restarts all agents in every run.
-pub(crate) fn cold_start(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_cold_start(
+    fleet: &mut Fleet,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) {
     let mut measured = Vec::new();
     for _ in 0..runs {
         fleet.iter_mut().for_each(Agent::kill);
         let started = Instant::now();
         fleet.iter_mut().for_each(Agent::spawn);
-        measured.push(until_all(&all(fleet), started, sees(fleet.len())));
+        measured.push(time_until_all(&all_agents(fleet), started, sees_alive(fleet.len())));
     }
     cell("cold start of all, until all see all", median_ms(&measured));
 }
 
 /// Kills one node of an idle fleet, then another while the first one's return is being gossiped.
-pub(crate) fn down(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
-    let (mut at_rest, mut amid_news) = (Vec::new(), Vec::new());
+pub(crate) fn measure_failure_detection(
+    fleet: &mut Fleet,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) {
+    let (mut at_rest, mut during_gossip) = (Vec::new(), Vec::new());
     for pair in 0..runs * KILLS_PER_RUN {
-        rest();
+        wait_for_quiet();
         at_rest.push(kill_and_restart(fleet, pair * 2 % fleet.len()));
-        amid_news.push(kill_and_restart(fleet, (pair * 2 + 1) % fleet.len()));
+        during_gossip.push(kill_and_restart(fleet, (pair * 2 + 1) % fleet.len()));
     }
-    for (when, measured) in [("at rest", at_rest), ("while news flow", amid_news)] {
+    for (when, measured) in [("at rest", at_rest), ("while news flow", during_gossip)] {
         let measured = Vec::from_iter(measured.iter().map(Duration::as_secs_f64));
         let row = format!("kill -9 {when}, until all survivors say down");
-        cell(&row, with_spread(&measured, "s"));
+        cell(&row, format_median_range(&measured, "s"));
     }
 }
 
@@ -68,23 +80,23 @@ pub(crate) fn down(fleet: &mut Fleet, runs: usize, cell: &mut impl FnMut(&str, S
 fn kill_and_restart(fleet: &mut Fleet, victim: usize) -> Duration {
     let started = Instant::now();
     fleet[victim].kill();
-    let mut survivors = all(fleet);
+    let mut survivors = all_agents(fleet);
     survivors.remove(victim);
-    let took = until_all(&survivors, started, |agent| count(agent, "down") == 1);
+    let took = time_until_all(&survivors, started, |agent| count_members(agent, "down") == 1);
     fleet[victim].restart();
-    until_all(&all(fleet), Instant::now(), sees(fleet.len()));
+    time_until_all(&all_agents(fleet), Instant::now(), sees_alive(fleet.len()));
     took
 }
 
-fn all(fleet: &Fleet) -> Vec<&Agent> {
+fn all_agents(fleet: &Fleet) -> Vec<&Agent> {
     fleet.iter().collect()
 }
 
-fn sees(nodes: usize) -> impl Fn(&Agent) -> bool {
-    move |agent| count(agent, "alive") == nodes as u64
+fn sees_alive(nodes: usize) -> impl Fn(&Agent) -> bool {
+    move |agent| count_members(agent, "alive") == nodes as u64
 }
 
-fn count(agent: &Agent, state: &str) -> u64 {
+fn count_members(agent: &Agent, state: &str) -> u64 {
     let status = agent.client().get("status").unwrap_or_default();
     status["members"][state].as_u64().unwrap_or(0)
 }

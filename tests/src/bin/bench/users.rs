@@ -4,42 +4,47 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::Agent;
-use peerage_tests::figures::quantile;
 use peerage_tests::process::rss_bytes;
-use peerage_tests::users::{User, is_answered};
+use peerage_tests::stats::quantile;
+use peerage_tests::users::{User, has_unread_data};
 use serde_json::json;
 
-use super::{GIVE_UP, median_ms};
+use super::{STATE_TIMEOUT, median_ms};
 
-/// Number of local users, each holding `IDLE` idle connections.
+/// Number of local users, each holding `IDLE_CONNECTIONS` idle connections.
 const USERS: u32 = 5;
-const IDLE: usize = 128;
+const IDLE_CONNECTIONS: usize = 128;
 
 /// Number of unread responses, each listing `DOCUMENTS` documents of `DOCUMENT_BYTES` bytes.
-const UNREAD: usize = 60;
+const UNREAD_RESPONSES: usize = 60;
 const DOCUMENTS: usize = 22;
 const DOCUMENT_BYTES: usize = 900_000;
 
 /// Measures both kinds of load on an otherwise empty cluster.
-pub(crate) fn users(runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_local_users(runs: usize, cell: &mut impl FnMut(&str, String)) {
     let Some(other) = User::nth(USERS) else {
         return eprintln!("  not measured: only root can be other users of the host");
     };
     let agent = Agent::start("pve-1");
-    User::let_all_in(&agent);
+    User::allow_all_users(&agent);
     agent.create("north");
-    idle(&agent, other, runs, cell);
+    measure_idle_connections(&agent, other, runs, cell);
     for n in 0..DOCUMENTS {
         agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
     }
     for (name, user) in [("a user", other), ("root", User::ROOT)] {
-        unread(&agent, name, user, runs, cell);
+        measure_unread_responses(&agent, name, user, runs, cell);
     }
 }
 
-fn idle(agent: &Agent, other: User, runs: usize, cell: &mut impl FnMut(&str, String)) {
+fn measure_idle_connections(
+    agent: &Agent,
+    other: User,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) {
     let users = (0..USERS).filter_map(User::nth);
-    let _idle: Vec<_> = users.map(|user| user.idle(agent, IDLE)).collect();
+    let _idle: Vec<_> = users.map(|user| user.open_idle(agent, IDLE_CONNECTIONS)).collect();
     for (name, user) in [("root", User::ROOT), ("another user", other)] {
         let answered = (0..runs).map(|_| {
             let began = Instant::now();
@@ -55,14 +60,20 @@ fn idle(agent: &Agent, other: User, runs: usize, cell: &mut impl FnMut(&str, Str
     }
 }
 
-fn unread(agent: &Agent, name: &str, user: User, runs: usize, cell: &mut impl FnMut(&str, String)) {
+fn measure_unread_responses(
+    agent: &Agent,
+    name: &str,
+    user: User,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) {
     let (mut grown, mut slowest) = (Vec::new(), Vec::new());
     for _ in 0..runs {
         let before = rss_bytes(agent.pid());
-        let unread = user.unread(agent, "settings", UNREAD);
+        let unread = user.request_without_reading(agent, "settings", UNREAD_RESPONSES);
         let (began, mut most, mut worst) = (Instant::now(), 0.0_f64, Duration::ZERO);
-        while !unread.iter().all(is_answered) {
-            assert!(began.elapsed() < GIVE_UP, "they are never answered");
+        while !unread.iter().all(has_unread_data) {
+            assert!(began.elapsed() < STATE_TIMEOUT, "they are never answered");
             let asked = Instant::now();
             agent.status();
             worst = worst.max(asked.elapsed());

@@ -6,11 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_tests::client::Connection;
-use peerage_tests::figures::{quantile, with_spread};
+use peerage_tests::stats::{format_median_range, quantile};
 use peerage_tests::{Agent, Fleet, binary};
 use serde_json::json;
 
-use crate::{median_ms, until_all};
+use crate::{median_ms, time_until_all};
 
 /// Number of single writes to time.
 const SINGLE_WRITES: usize = 200;
@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 256;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Timeout for one write to reach all nodes.
-const ONE_WRITE_BOUND: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Duration of a sustained-write run.
 const SUSTAINED_FOR: Duration = Duration::from_secs(3);
@@ -34,7 +34,7 @@ const WRITERS: usize = 32;
 const SERIES: usize = 3;
 
 /// A slow member alternates between being stopped for this long and running for `SLOW_RUNS`.
-const SLOW_STANDS: Duration = Duration::from_millis(490);
+const SLOW_STOPPED: Duration = Duration::from_millis(490);
 const SLOW_RUNS: Duration = Duration::from_millis(10);
 
 /// Number of imported documents, each with a string of `IMPORTED_BYTES` bytes.
@@ -45,19 +45,19 @@ const IMPORTED_BYTES: usize = 1000;
 const DOCUMENTS_PER_WRITER: u64 = 64;
 
 /// Writes on each node in turn, and measures the time until the write is visible on all nodes.
-pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
-    let (told, seen) = mpsc::channel();
+pub(crate) fn measure_single_writes(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+    let (sender, seen) = mpsc::channel();
     let mut watches: Vec<_> =
         fleet.iter().map(|agent| agent.events("watch?prefix=bench/")).collect();
     let (mut acknowledged, mut everywhere) = (Vec::new(), Vec::new());
     thread::scope(|scope| {
         for watch in &mut watches {
-            let told = told.clone();
+            let sender = sender.clone();
             scope.spawn(move || {
                 for _ in 0..SINGLE_WRITES {
-                    let event = watch.next(ONE_WRITE_BOUND).expect("each write produces an event");
-                    let told = told.send((event.data["set"]["i"].as_u64(), Instant::now()));
-                    told.expect("the bench waits for it");
+                    let event = watch.next(WRITE_TIMEOUT).expect("each write produces an event");
+                    let sender = sender.send((event.data["set"]["i"].as_u64(), Instant::now()));
+                    sender.expect("the bench waits for it");
                 }
             });
         }
@@ -68,12 +68,13 @@ pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
             let body = json!({"set": {"i": i, "value": "x".repeat(VALUE_BYTES)}});
             let at = i % connections.len();
             let started = Instant::now();
-            let answer = connections[at].ask("PATCH", "settings/bench/single", Some(&body), &[]);
+            let answer =
+                connections[at].request("PATCH", "settings/bench/single", Some(&body), &[]);
             assert_eq!(answer.expect("it answers").status, 200);
             acknowledged.push(started.elapsed());
             let mut last = started;
             for _ in 0..fleet.len() {
-                let (write, at) = seen.recv_timeout(ONE_WRITE_BOUND).expect("all see it");
+                let (write, at) = seen.recv_timeout(WRITE_TIMEOUT).expect("all see it");
                 assert_eq!(write, Some(i as u64), "in order");
                 last = last.max(at);
             }
@@ -87,37 +88,45 @@ pub(crate) fn single(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
 }
 
 /// Measures write throughput on all nodes, including the time to converge.
-pub(crate) fn sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     cell("sustained writes, all converged", format!("{:.0}/s", median_rate(fleet, runs)));
 }
 
 /// Compares the throughput of the other nodes while one node is healthy and while it is mostly
 /// stopped.
-pub(crate) fn beside_a_slow_one(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn compare_with_slow_member(
+    fleet: &Fleet,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) {
     let (slow, others) = (&fleet[0], Vec::from_iter(&fleet[1..]));
     let mut ratios = Vec::new();
     for run in 0..runs {
-        let usual = rate(&others, &format!("usual/{run}"));
+        let usual = write_rate(&others, &format!("usual/{run}"));
         let beside = thread::scope(|scope| {
-            let writing = scope.spawn(|| rate(&others, &format!("slow/{run}")));
+            let writing = scope.spawn(|| write_rate(&others, &format!("slow/{run}")));
             while !writing.is_finished() {
                 slow.pause();
-                thread::sleep(SLOW_STANDS);
+                thread::sleep(SLOW_STOPPED);
                 slow.resume();
                 thread::sleep(SLOW_RUNS);
             }
             writing.join().expect("the writers write")
         });
-        fleet.converged();
+        fleet.wait_converged();
         ratios.push(beside / usual);
     }
-    cell("sustained writes beside a slow member, against none", with_spread(&ratios, ""));
+    cell("sustained writes beside a slow member, against none", format_median_range(&ratios, ""));
 }
 
 /// Compares the throughput of a cluster with that of as many single-node clusters. Those replicate
 /// nothing, so their rate is the upper bound.
-pub(crate) fn beside_lone_agents(nodes: usize, runs: usize, cell: &mut impl FnMut(&str, String)) {
-    let (joined, lone) = (Fleet::found(nodes), Fleet::start(nodes));
+pub(crate) fn compare_with_unreplicated(
+    nodes: usize,
+    runs: usize,
+    cell: &mut impl FnMut(&str, String),
+) {
+    let (joined, lone) = (Fleet::create(nodes), Fleet::start(nodes));
     lone.iter().for_each(|agent| agent.create("lone"));
     let (joined, lone) = (Vec::from_iter(joined.iter()), Vec::from_iter(lone.iter()));
     let mut ratios = Vec::new();
@@ -125,14 +134,17 @@ pub(crate) fn beside_lone_agents(nodes: usize, runs: usize, cell: &mut impl FnMu
         let (path, started) = (format!("bench/{run}"), Instant::now());
         let alone = write_on_all(&lone, &path, started) as f64 / started.elapsed().as_secs_f64();
         eprintln!("  {alone:.0} writes in a second on lone agents");
-        ratios.push(rate(&joined, &path) / alone);
+        ratios.push(write_rate(&joined, &path) / alone);
     }
-    cell("sustained writes, against agents that replicate nothing", with_spread(&ratios, ""));
+    cell(
+        "sustained writes, against agents that replicate nothing",
+        format_median_range(&ratios, ""),
+    );
 }
 
 /// Compares the throughput of this version with that of the binary in `PEERAGE_OLD_BIN`, on fresh
 /// clusters.
-pub(crate) fn beside_an_older_version(
+pub(crate) fn compare_with_old_version(
     nodes: usize,
     runs: usize,
     cell: &mut impl FnMut(&str, String),
@@ -141,8 +153,8 @@ pub(crate) fn beside_an_older_version(
         return eprintln!("  not measured: PEERAGE_OLD_BIN is not set");
     };
     let rate_of = |program: &Path| {
-        let agent = |i| Agent::named(&format!("pve-{i}")).of_binary(program);
-        let fleet = Fleet::found_of((1..=nodes).map(agent).collect());
+        let agent = |i| Agent::named(&format!("pve-{i}")).with_binary(program);
+        let fleet = Fleet::create_from((1..=nodes).map(agent).collect());
         median_rate(&fleet, SERIES)
     };
     let ratio = |_| {
@@ -150,19 +162,19 @@ pub(crate) fn beside_an_older_version(
         rate_of(binary::peerage()) / before
     };
     let ratios = Vec::from_iter((0..runs).map(ratio));
-    cell("sustained writes, against the older version", with_spread(&ratios, ""));
+    cell("sustained writes, against the older version", format_median_range(&ratios, ""));
 }
 
-/// Returns the median [`rate`] of the whole fleet over `runs` runs, each with new documents.
+/// Returns the median [`write_rate`] of the whole fleet over `runs` runs, each with new documents.
 fn median_rate(fleet: &Fleet, runs: usize) -> f64 {
     let agents: Vec<_> = fleet.iter().collect();
-    let rates: Vec<_> = (0..runs).map(|run| rate(&agents, &format!("bench/{run}"))).collect();
+    let rates: Vec<_> = (0..runs).map(|run| write_rate(&agents, &format!("bench/{run}"))).collect();
     quantile(&rates, 0.5)
 }
 
 /// Returns the writes per second that `agents` sustain under `path`, including the time to
 /// converge.
-fn rate(agents: &[&Agent], path: &str) -> f64 {
+fn write_rate(agents: &[&Agent], path: &str) -> f64 {
     let started = Instant::now();
     let written = write_on_all(agents, path, started);
     let writing = started.elapsed();
@@ -170,7 +182,7 @@ fn rate(agents: &[&Agent], path: &str) -> f64 {
     // All digests must be equal at the same moment, so query the first agent again for each
     // comparison.
     while agents.iter().any(|agent| agent.digest() != agents[0].digest()) {
-        took = until_all(agents, started, |agent| agent.digest() == agents[0].digest());
+        took = time_until_all(agents, started, |agent| agent.digest() == agents[0].digest());
     }
     eprintln!("  {written} writes in {writing:.2?}, the same everywhere after {took:.2?}");
     written as f64 / took.as_secs_f64()
@@ -178,7 +190,7 @@ fn rate(agents: &[&Agent], path: &str) -> f64 {
 
 /// Imports many documents in one request, and measures the rate until they are on that node's disk
 /// and on all nodes.
-pub(crate) fn import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
+pub(crate) fn measure_import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     let (mut here, mut everywhere) = (Vec::new(), Vec::new());
     let agents: Vec<_> = fleet.iter().collect();
     for run in 0..runs {
@@ -189,12 +201,12 @@ pub(crate) fn import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, Str
         let body = json!({"documents": (0..IMPORTED).map(document).collect::<Vec<_>>()});
         let mut connection = Connection::open(&agents[0].socket()).expect("it answers");
         let started = Instant::now();
-        let answer = connection.ask("POST", "apply", Some(&body), &[]).expect("it answers");
+        let answer = connection.request("POST", "apply", Some(&body), &[]).expect("it answers");
         let took = started.elapsed();
         assert_eq!(answer.status, 200, "{answer:?}");
         here.push(IMPORTED as f64 / took.as_secs_f64());
         let same = |agent: &Agent| agent.digest() == agents[0].digest();
-        let all = until_all(&agents, started, same);
+        let all = time_until_all(&agents, started, same);
         eprintln!("  {IMPORTED} documents in {took:.2?}, on all after {all:.2?}");
         everywhere.push(IMPORTED as f64 / all.as_secs_f64());
     }
@@ -207,7 +219,7 @@ fn write_on_all(agents: &[&Agent], path: &str, started: Instant) -> u64 {
     thread::scope(|scope| {
         let writer = |w: usize| {
             let socket = agents[w % agents.len()].socket();
-            scope.spawn(move || write_on(&socket, &format!("{path}/{w}"), started))
+            scope.spawn(move || run_writer(&socket, &format!("{path}/{w}"), started))
         };
         let writers: Vec<_> = (0..WRITERS).map(writer).collect();
         writers.into_iter().map(|writer| writer.join().expect("a writer writes")).sum()
@@ -215,14 +227,14 @@ fn write_on_all(agents: &[&Agent], path: &str, started: Instant) -> u64 {
 }
 
 /// Writes for `SUSTAINED_FOR`, and returns the number of acknowledged writes.
-fn write_on(socket: &Path, path: &str, started: Instant) -> u64 {
+fn run_writer(socket: &Path, path: &str, started: Instant) -> u64 {
     let mut connection = Connection::open(socket).expect("the agent answers");
     let value = "x".repeat(VALUE_BYTES);
     let mut written = 0;
     while started.elapsed() < SUSTAINED_FOR {
         let body = json!({"set": {"i": written, "value": value}});
         let path = format!("settings/{path}/{}", written % DOCUMENTS_PER_WRITER);
-        let answer = connection.ask("PATCH", &path, Some(&body), &[]).expect("it answers");
+        let answer = connection.request("PATCH", &path, Some(&body), &[]).expect("it answers");
         assert_eq!(answer.status, 200, "{answer:?}");
         written += 1;
     }

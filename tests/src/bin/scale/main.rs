@@ -6,9 +6,9 @@
 //! ends with the growth exponent of each cost. With [--years 10] twenty nodes are simulated for
 //! that many years, and the table shows the state that accumulates on each.
 
+mod node_meta;
 mod processes;
 mod simulated;
-mod vitals;
 mod years;
 
 use std::time::Duration;
@@ -19,7 +19,7 @@ use peerage_tests::arguments::at_least;
 /// Benchmark large clusters.
 #[derive(Debug, Parser)]
 #[command(arg_required_else_help = true)]
-struct Plan {
+struct ScaleBenchArgs {
     /// Cluster sizes to measure with real processes
     #[arg(long, value_delimiter = ',', value_parser = at_least(2))]
     nodes: Vec<usize>,
@@ -38,7 +38,7 @@ struct Plan {
 }
 
 fn main() {
-    let plan = Plan::parse();
+    let plan = ScaleBenchArgs::parse();
     if cfg!(debug_assertions) {
         eprintln!("This is a debug build: its results say nothing about a release build.");
     }

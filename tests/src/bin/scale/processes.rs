@@ -6,22 +6,22 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use peerage_tests::figures::{quantile, with_spread};
-use peerage_tests::fleet::rest;
-use peerage_tests::patience::{SOON, eventually};
-use peerage_tests::process::{cpu_seconds, own_bytes, rss_bytes};
+use peerage_tests::fleet::wait_for_quiet;
+use peerage_tests::process::{anon_rss_bytes, cpu_seconds, rss_bytes};
+use peerage_tests::stats::{format_median_range, quantile};
 use peerage_tests::table::Table;
+use peerage_tests::wait::{SOON, eventually};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
 /// Timeout for reaching a measured state.
-const GIVE_UP: Duration = Duration::from_secs(300);
+const STATE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Maximum number of join attempts, since the seeds may be overloaded.
 const JOIN_TRIES: usize = 10;
 
 /// Rate limit for polling, which takes CPU time from the work being measured.
-const ASKED_PER_SECOND: u64 = 400;
+const POLLS_PER_SECOND: u64 = 400;
 
 /// Number of agents to kill.
 const KILLS: usize = 5;
@@ -38,19 +38,20 @@ pub(crate) fn measure(sizes: &[usize], at_once: usize, window: Duration) -> Tabl
             eprintln!("N = {size}: {row}: {figure}");
             table.set(row, size, figure);
         };
-        let mut fleet = joined(size, at_once, &mut cell);
-        cold_start(&mut fleet, &mut cell);
-        idle(&fleet, window, &mut cell);
-        written(&fleet, &mut cell);
-        killed(&mut fleet, &mut cell);
-        let said = of_logs(&fleet, |line| line.contains(" WARN ") || line.contains("ERROR "));
-        cell("warnings and errors in all logs, from first start to last", said.to_string());
+        let mut fleet = measure_join(size, at_once, &mut cell);
+        measure_cold_start(&mut fleet, &mut cell);
+        measure_idle(&fleet, window, &mut cell);
+        measure_write(&fleet, &mut cell);
+        measure_kills(&mut fleet, &mut cell);
+        let logged =
+            count_log_lines(&fleet, |line| line.contains(" WARN ") || line.contains("ERROR "));
+        cell("warnings and errors in all logs, from first start to last", logged.to_string());
     }
     table
 }
 
 /// Creates a cluster and measures joining the other agents, `at_once` at a time.
-fn joined(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)) -> Fleet {
+fn measure_join(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)) -> Fleet {
     let fleet = Fleet::start(size);
     fleet[0].create("scale");
     let token = fleet[0].invite(json!({"uses": "any"}));
@@ -72,73 +73,76 @@ fn joined(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)) -> F
         }
     });
     until_all_see_all(&fleet, started);
-    cell(&format!("all join, {at_once} at a time, until all see all"), seconds(started.elapsed()));
+    cell(
+        &format!("all join, {at_once} at a time, until all see all"),
+        format_seconds(started.elapsed()),
+    );
     fleet
 }
 
 /// Measures a restart of all agents after killing them.
-fn cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
+fn measure_cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     // Stop all agents first. Killing takes a moment, during which the others would react.
     fleet.iter().for_each(Agent::pause);
     fleet.iter_mut().for_each(Agent::kill);
-    let before = of_logs(fleet, says_down);
+    let before = count_log_lines(fleet, is_down_line);
     let started = Instant::now();
     fleet.iter_mut().for_each(Agent::spawn);
-    cell("cold start: all processes are started", seconds(started.elapsed()));
+    cell("cold start: all processes are started", format_seconds(started.elapsed()));
     let half = until_all_see_all(fleet, started);
-    cell("cold start: half of all agents see all", seconds(half));
-    cell("cold start: all see all", seconds(started.elapsed()));
+    cell("cold start: half of all agents see all", format_seconds(half));
+    cell("cold start: all see all", format_seconds(started.elapsed()));
     let used = fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
     let used = used / fleet.len() as f64 * 1e3;
     cell("cold start: CPU per agent until then", format!("{used:.0} ms"));
-    let down = of_logs(fleet, says_down) - before;
+    let down = count_log_lines(fleet, is_down_line) - before;
     cell("cold start: members called down meanwhile", down.to_string());
 }
 
 /// Measures the resource use and false downs of an idle fleet.
-fn idle(fleet: &Fleet, window: Duration, cell: &mut impl FnMut(&str, String)) {
+fn measure_idle(fleet: &Fleet, window: Duration, cell: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let cpu = || fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
     let traffic = || fleet.iter().map(bytes_out).sum::<f64>();
-    let down = of_logs(fleet, says_down);
+    let down = count_log_lines(fleet, is_down_line);
     let bytes_before = traffic();
     let (cpu_before, started) = (cpu(), Instant::now());
     thread::sleep(window);
     let (took, cores) = (started.elapsed().as_secs_f64(), cores());
     let used = (cpu() - cpu_before) / took;
     let sent = (traffic() - bytes_before) / took / fleet.len() as f64;
-    let down = of_logs(fleet, says_down) - down;
+    let down = count_log_lines(fleet, is_down_line) - down;
     let rss: Vec<_> = fleet.iter().map(|agent| rss_bytes(agent.pid())).collect();
     cell("idle: CPU per agent", format!("{:.2} %", used / fleet.len() as f64 * 100.0));
     cell("idle: CPU left on the machine", format!("{:.0} %", (1.0 - used / cores) * 100.0));
     cell("idle: sent per agent", format!("{:.1} kB/s", sent / 1e3));
     cell("idle: memory per agent (RSS)", format!("{:.1} MB", quantile(&rss, 0.5) / 1e6));
-    let own: Vec<_> = fleet.iter().map(|agent| own_bytes(agent.pid())).collect();
+    let own: Vec<_> = fleet.iter().map(|agent| anon_rss_bytes(agent.pid())).collect();
     cell("idle: of that in no file", format!("{:.1} MB", quantile(&own, 0.5) / 1e6));
     cell("idle: members called down, none of which was", down.to_string());
 }
 
 /// Measures how long one write takes to reach all nodes.
-fn written(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+fn measure_write(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     let started = Instant::now();
     fleet[fleet.len() / 2].set("scale/one", json!({ "value": "x".repeat(256) }));
     let digest = fleet[fleet.len() / 2].digest();
     until_all(fleet, started, |agent| agent.digest() == digest);
-    cell("one 256 B write, until all hold it", seconds(started.elapsed()));
+    cell("one 256 B write, until all hold it", format_seconds(started.elapsed()));
 }
 
 /// Kills agents one by one, and starts each again when all others know.
-fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
+fn measure_kills(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     let (mut down, mut back) = (Vec::new(), Vec::new());
     for _ in 0..KILLS {
-        rest();
+        wait_for_quiet();
         let mut victim = fleet.take(1);
         let (started, killed) = (Instant::now(), SystemTime::now());
         victim.kill();
-        until_all(fleet, started, |agent| count(agent, "down") == 1);
+        until_all(fleet, started, |agent| count_members(agent, "down") == 1);
         // Polling all agents takes longer than detection does, so take the time from their logs.
-        let said = fleet.iter().map(|agent| said_down(agent, victim.name(), killed));
-        down.push(said.max().expect("another agent runs"));
+        let logged = fleet.iter().map(|agent| logged_down_after(agent, victim.name(), killed));
+        down.push(logged.max().expect("another agent runs"));
         victim.spawn();
         let started = Instant::now();
         fleet.push(victim);
@@ -146,12 +150,12 @@ fn killed(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
         back.push(started.elapsed());
     }
     let down = Vec::from_iter(down.iter().map(Duration::as_secs_f64));
-    cell("kill -9 at rest, until all others say down", with_spread(&down, "s"));
-    cell("it starts again, until all see all", seconds(quantile(&back, 0.5)));
+    cell("kill -9 at rest, until all others say down", format_median_range(&down, "s"));
+    cell("it starts again, until all see all", format_seconds(quantile(&back, 0.5)));
 }
 
 /// Returns how long after `killed` the agent logged that member `name` is down.
-fn said_down(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
+fn logged_down_after(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
     let words = format!(" {name} down: ");
     eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
         let log = whole_log(agent);
@@ -163,16 +167,16 @@ fn said_down(agent: &Agent, name: &str, killed: SystemTime) -> Duration {
 
 /// Waits until every agent sees all members alive. Returns the time at which half of them did.
 fn until_all_see_all(fleet: &Fleet, started: Instant) -> Duration {
-    until_all(fleet, started, |agent| count(agent, "alive") == fleet.len() as u64)
+    until_all(fleet, started, |agent| count_members(agent, "alive") == fleet.len() as u64)
 }
 
 /// Waits until every agent has satisfied the predicate; an agent is no longer polled once it has.
 /// Returns the time from `started` until half of them had.
-fn until_all(fleet: &Fleet, started: Instant, right: impl Fn(&Agent) -> bool) -> Duration {
+fn until_all(fleet: &Fleet, started: Instant, predicate: impl Fn(&Agent) -> bool) -> Duration {
     let mut waiting: Vec<&Agent> = fleet.iter().collect();
     let (size, mut half, begun) = (waiting.len(), None, Instant::now());
     while !waiting.is_empty() {
-        if begun.elapsed() > GIVE_UP {
+        if begun.elapsed() > STATE_TIMEOUT {
             let agent = waiting[0];
             panic!(
                 "{} of {size} never got there; {}: {}",
@@ -183,8 +187,8 @@ fn until_all(fleet: &Fleet, started: Instant, right: impl Fn(&Agent) -> bool) ->
         }
         let mut found = size - waiting.len();
         waiting.retain(|agent| {
-            thread::sleep(Duration::from_micros(1_000_000 / ASKED_PER_SECOND));
-            let is_right = right(agent);
+            thread::sleep(Duration::from_micros(1_000_000 / POLLS_PER_SECOND));
+            let is_right = predicate(agent);
             found += usize::from(is_right);
             if found >= size / 2 {
                 half.get_or_insert(started.elapsed());
@@ -195,7 +199,7 @@ fn until_all(fleet: &Fleet, started: Instant, right: impl Fn(&Agent) -> bool) ->
     half.unwrap_or_else(|| started.elapsed())
 }
 
-fn count(agent: &Agent, state: &str) -> u64 {
+fn count_members(agent: &Agent, state: &str) -> u64 {
     let status = agent.client().get("status").unwrap_or_default();
     status["members"][state].as_u64().unwrap_or(0)
 }
@@ -204,12 +208,12 @@ fn bytes_out(agent: &Agent) -> f64 {
     agent.status()["traffic"]["bytes_out"].as_f64().unwrap_or(f64::NAN)
 }
 
-fn says_down(line: &str) -> bool {
+fn is_down_line(line: &str) -> bool {
     line.contains(" down: ")
 }
 
 /// Counts the matching lines in all agents' logs.
-fn of_logs(fleet: &Fleet, like: impl Fn(&str) -> bool) -> usize {
+fn count_log_lines(fleet: &Fleet, like: impl Fn(&str) -> bool) -> usize {
     fleet.iter().map(|agent| whole_log(agent).lines().filter(|line| like(line)).count()).sum()
 }
 
@@ -221,6 +225,6 @@ fn cores() -> f64 {
     thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64)
 }
 
-fn seconds(time: Duration) -> String {
+fn format_seconds(time: Duration) -> String {
     format!("{:.2} s", time.as_secs_f64())
 }

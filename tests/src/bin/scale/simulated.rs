@@ -3,19 +3,19 @@
 
 use std::time::Duration;
 
-use peerage_tests::figures::{growth, quantile};
 use peerage_tests::process::{cpu_seconds, rss_bytes};
-use peerage_tests::sim::crowd::Crowd;
-use peerage_tests::sim::spread::{Loss, Spread, spread};
+use peerage_tests::sim::spread::{Loss, SpreadResult, simulate_write};
+use peerage_tests::sim::swim_sim::SwimSim;
+use peerage_tests::stats::{growth_exponent, quantile};
 use peerage_tests::table::Table;
 
-use crate::vitals;
+use crate::node_meta;
 
 /// Packet loss rate. One row uses it as the rate of broken connections.
 const LOSS: f64 = 0.01;
 
 /// Timeout for reaching a state, in simulated time.
-const GIVE_UP: Duration = Duration::from_secs(300);
+const STATE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Time for the startup gossip to die down before a cluster counts as idle.
 const SETTLE: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const WINDOW: Duration = Duration::from_secs(20);
 
 /// Largest cluster for which the node metadata exchange is measured. Larger ones only add more peer
 /// subsets of the same size.
-const VITALS_MAX: usize = 1_000;
+const NODE_META_SIZE_MAX: usize = 1_000;
 
 /// Number of hosts, and of agents, that are killed one at a time.
 const KILLED: usize = 15;
@@ -36,7 +36,7 @@ const WRITES: u64 = 5;
 struct Costs(Vec<(String, Vec<(f64, f64)>)>);
 
 impl Costs {
-    fn note(&mut self, row: &str, size: usize, cost: f64) {
+    fn record(&mut self, row: &str, size: usize, cost: f64) {
         let at = self.0.iter().position(|(known, _)| known == row).unwrap_or_else(|| {
             self.0.push((row.to_owned(), Vec::new()));
             self.0.len() - 1
@@ -53,42 +53,44 @@ pub(crate) fn measure(sizes: &[usize]) -> String {
             eprintln!("N = {size}: {row}: {figure}");
             table.set(row, size, figure);
             if let Some(cost) = cost {
-                costs.note(row, size, cost);
+                costs.record(row, size, cost);
             }
         };
-        liveness(size, &mut cell);
-        writes(size, &mut cell);
-        if size <= VITALS_MAX {
-            vitals::measure(size, &mut cell);
+        measure_liveness(size, &mut cell);
+        measure_writes(size, &mut cell);
+        if size <= NODE_META_SIZE_MAX {
+            node_meta::measure(size, &mut cell);
         }
     }
     let exponents = costs.0.iter().filter_map(|(row, measured)| {
-        let exponent = growth(measured)?;
+        let exponent = growth_exponent(measured)?;
         Some(format!("  {row}: N^{exponent:.2}\n"))
     });
     format!("{table}\nGrowth with the number of nodes N:\n{}", exponents.collect::<String>())
 }
 
-type Cell<'a> = dyn FnMut(&str, String, Option<f64>) + 'a;
+type CellWriter<'a> = dyn FnMut(&str, String, Option<f64>) + 'a;
 
-fn liveness(size: usize, cell: &mut Cell<'_>) {
+fn measure_liveness(size: usize, cell: &mut CellWriter<'_>) {
     let memory_before = rss_bytes(std::process::id());
-    let mut crowd = Crowd::new(size, LOSS, 1);
+    let mut crowd = SwimSim::new(size, LOSS, 1);
     let used = || cpu_seconds(std::process::id());
     let before = used();
-    match crowd.until_all_see(size - 1, GIVE_UP) {
-        Some(took) => cell("cold start within a second, until all see all", seconds(took), None),
+    match crowd.until_all_see(size - 1, STATE_TIMEOUT) {
+        Some(took) => {
+            cell("cold start within a second, until all see all", format_seconds(took), None)
+        }
         None => cell("cold start within a second, until all see all", "never".into(), None),
     }
     let cpu = (used() - before) * 1e3 / size as f64;
     cell("cold start: CPU of the detector, ms per node", format!("{cpu:.2}"), Some(cpu));
     let memory = (rss_bytes(std::process::id()) - memory_before).max(0.0) / 1e3 / size as f64;
     cell("memory of the detector, kB per node", format!("{memory:.0}"), None);
-    let kept = crowd.kept_max() as f64;
+    let kept = crowd.active_view_max() as f64;
     cell("kept connections, most", format!("{kept}"), Some(kept));
-    crowd.pass(SETTLE);
+    crowd.advance(SETTLE);
     let (before, used_before) = (crowd.sent(), used());
-    crowd.pass(WINDOW);
+    crowd.advance(WINDOW);
     let per_node = |count: u64| count as f64 / size as f64 / WINDOW.as_secs_f64();
     let datagrams = per_node(crowd.sent().datagrams - before.datagrams);
     let bytes = per_node(crowd.sent().bytes - before.bytes);
@@ -101,14 +103,14 @@ fn liveness(size: usize, cell: &mut Cell<'_>) {
     cell("idle: liveness bytes per node and second", format!("{bytes:.0}"), Some(bytes));
     cell("idle: CPU of the detector, µs per node and second", format!("{cpu:.0}"), Some(cpu));
     let downs = crowd.false_downs();
-    deaths(&mut crowd, size, cell);
+    measure_failures(&mut crowd, size, cell);
     cell("called down, though up", (crowd.false_downs().max(downs)).to_string(), None);
 }
 
 /// Kills hosts, which fall silent, and then agents, whose ports refuse packets. The victims are
 /// spread over the ring: neighbours would share one monitor and all die at the same point of its
 /// heartbeat interval.
-fn deaths(crowd: &mut Crowd, size: usize, cell: &mut Cell<'_>) {
+fn measure_failures(crowd: &mut SwimSim, size: usize, cell: &mut CellWriter<'_>) {
     let (mut dead, mut dialling, each) = (0, 0, KILLED.min(size.div_ceil(4)));
     for (row, refuses) in [("a host dies", false), ("an agent is killed", true)] {
         let mut detected = Vec::new();
@@ -120,25 +122,26 @@ fn deaths(crowd: &mut Crowd, size: usize, cell: &mut Cell<'_>) {
             } else {
                 crowd.kill(victim)
             }
-            detected.push(crowd.until_all_see(size - 1 - dead, GIVE_UP).unwrap_or(GIVE_UP));
-            dialling = dialling.max(crowd.refused());
-            crowd.pass(SETTLE / 4);
+            detected
+                .push(crowd.until_all_see(size - 1 - dead, STATE_TIMEOUT).unwrap_or(STATE_TIMEOUT));
+            dialling = dialling.max(crowd.refused_count());
+            crowd.advance(SETTLE / 4);
         }
         let (median, worst) = (quantile(&detected, 0.5), quantile(&detected, 1.0));
         cell(
             &format!("{row}, until all know: median"),
-            seconds(median),
+            format_seconds(median),
             Some(median.as_secs_f64()),
         );
-        cell(&format!("{row}, until all know: worst"), seconds(worst), None);
+        cell(&format!("{row}, until all know: worst"), format_seconds(worst), None);
     }
     cell("an agent is killed: nodes that try it until then, most", dialling.to_string(), None);
 }
 
-fn writes(size: usize, cell: &mut Cell<'_>) {
-    let write = |loss| Vec::from_iter((0..WRITES).map(|seed| spread(size, loss, seed)));
-    let worst = |spreads: &[Spread]| {
-        seconds(spreads.iter().map(|spread| spread.all_within).max().unwrap_or_default())
+fn measure_writes(size: usize, cell: &mut CellWriter<'_>) {
+    let write = |loss| Vec::from_iter((0..WRITES).map(|seed| simulate_write(size, loss, seed)));
+    let worst = |spreads: &[SpreadResult]| {
+        format_seconds(spreads.iter().map(|spread| spread.all_within).max().unwrap_or_default())
     };
     let spreads = write(Loss::Packets(LOSS));
     cell("a write: on all nodes, worst", worst(&spreads), None);
@@ -151,6 +154,6 @@ fn writes(size: usize, cell: &mut Cell<'_>) {
     cell("a write while connections break: on all nodes, worst", worst(&spreads), None);
 }
 
-fn seconds(time: Duration) -> String {
+fn format_seconds(time: Duration) -> String {
     format!("{:.2} s", time.as_secs_f64())
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use peerage_tests::sim::years::Years;
+use peerage_tests::sim::years::LongTermSim;
 
 const NODES: usize = 20;
 
@@ -14,11 +14,11 @@ pub(crate) fn measure(years: usize) -> String {
          where nothing differs | the largest change since |\n|---:|---:|---:|---:|---:|---:|---:|\n"
             .to_owned();
     let shown = [7, 30, 90, 150, 195, 239, 242];
-    Years::new(NODES, 1).pass(years * 365, |day, years| {
+    LongTermSim::new(NODES, 1).run_days(years * 365, |day, years| {
         if !shown.contains(&day) && day % 365 != 364 {
             return;
         }
-        let held = years.held();
+        let held = years.state_sizes();
         let row = format!(
             "| {} | {:.1} kB | {:.1} kB | {} | {} | {} B | {} B |",
             day + 1,

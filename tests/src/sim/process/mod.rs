@@ -2,31 +2,31 @@
 //! minimal stand-ins for peer authentication, sync sessions and operator requests. It uses no
 //! threads and never blocks.
 //!
-//! An action that must wait for a commit is queued in the pipeline as a reply ([`Then`]) and runs
+//! An action that must wait for a commit is queued in the pipeline as a reply ([`DeferredAction`]) and runs
 //! when the pipeline returns it.
 
-mod agreeing;
-mod door;
+mod gc_round;
+mod peer_auth;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_proto::id::NodeId;
-use peerage_proto::replica::desk::{Accepted, Desk, Next, Speech};
-use peerage_proto::replica::sync::Seen;
+use peerage_proto::replica::pipeline::{AcceptedWrite, PipelineAction, PostCommit, WritePipeline};
+use peerage_proto::replica::sync::ProvenVector;
 use peerage_proto::replica::{
-    Actor, Agreed, Commit, Dot, Edit, Path, Replica, SignedChange, WriteError,
+    Actor, Commit, Dot, Edit, GcCertificate, Path, Replica, SignedChange, WriteError,
 };
-use peerage_proto::roster::{self, Roster, Standing};
+use peerage_proto::roster::{self, MembershipState, Roster};
 use peerage_proto::time::Now;
 
-use self::agreeing::Asking;
-use self::session::Stream;
-use super::flaw::Flaw;
+use self::gc_round::PendingGcRound;
+use self::session::SimSyncSession;
+use super::injected_bugs::InjectedBug;
 use super::network::Body;
 
 /// Maximum length of the admission chain sent to vouch for a node.
-const VOUCHED_MAX: usize = 8;
+const ADMISSION_CHAIN_MAX: usize = 8;
 
 /// An output of a process, which the simulation carries out or checks.
 #[derive(Debug)]
@@ -45,18 +45,18 @@ pub enum Effect {
     /// A local reader saw these changes of this node.
     Show(Vec<Dot>),
     /// This process accepted a message from this node.
-    LetIn(NodeId),
+    Admit(NodeId),
     /// A sync session completed. After the first one, this node has joined.
     Joined,
     /// This node has resynced from a member's snapshot.
-    Returned,
-    /// Store the pending commit, then call [`Process::stored`] or [`Process::failed`].
+    Resynced,
+    /// Store the pending commit, then call [`Process::on_stored`] or [`Process::on_store_failed`].
     Store,
 }
 
 /// An action deferred until a commit is durable.
 #[derive(Debug)]
-enum Then {
+enum DeferredAction {
     Acknowledge(Dot),
     Show(Vec<Dot>),
     /// A part of a session was merged.
@@ -66,14 +66,14 @@ enum Then {
     /// All changes from a session are stored.
     Absorb {
         session: u64,
-        seen: Seen,
+        seen: ProvenVector,
     },
     /// The resync is stored.
-    Returned {
+    Resynced {
         session: u64,
     },
     /// A GC certificate is stored and can be broadcast.
-    Agreed(Agreed),
+    Agreed(GcCertificate),
     /// The peer's GC certificates are stored, so the session can reopen.
     Reopen {
         session: u64,
@@ -88,7 +88,7 @@ enum Then {
     },
     /// An admission presented by an unknown node is stored. Its remaining admissions are processed
     /// next, then its message.
-    Meet {
+    Authenticate {
         from: NodeId,
         vouched: Vec<SignedChange>,
         body: Body,
@@ -101,20 +101,20 @@ pub struct Process {
     /// Distinguishes this run from earlier ones on the same host.
     pub run: u64,
     incarnation: u64,
-    flaw: Option<Flaw>,
-    desk: Desk<Then>,
+    bug: Option<InjectedBug>,
+    pipeline: WritePipeline<DeferredAction>,
     /// Whether a sync session with a member has completed, which is the only way to become joined.
     joined: bool,
     /// The roster as of the last published commit.
     roster: Roster,
-    sessions: BTreeMap<u64, Stream>,
+    sessions: BTreeMap<u64, SimSyncSession>,
     /// The GC round that this node has proposed.
-    asking: Option<Asking>,
+    gc_round: Option<PendingGcRound>,
     /// The changes published to local watchers.
-    told: BTreeSet<Dot>,
+    published: BTreeSet<Dot>,
     /// Changes that a peer presented as membership proof. They are published even if their commits
     /// are incomplete here.
-    shown: BTreeSet<Dot>,
+    proofs: BTreeSet<Dot>,
 }
 
 impl Process {
@@ -124,25 +124,25 @@ impl Process {
         incarnation: u64,
         replica: Replica,
         joined: bool,
-        flaw: Option<Flaw>,
+        bug: Option<InjectedBug>,
     ) -> Self {
         Self {
             run,
             incarnation,
-            flaw,
+            bug,
             joined,
             roster: Roster::of(&replica),
-            desk: Desk::new(replica),
+            pipeline: WritePipeline::new(replica),
             sessions: BTreeMap::new(),
-            asking: None,
-            told: BTreeSet::new(),
-            shown: BTreeSet::new(),
+            gc_round: None,
+            published: BTreeSet::new(),
+            proofs: BTreeSet::new(),
         }
     }
 
     /// Returns the replica.
     pub fn replica(&self) -> &Replica {
-        self.desk.replica()
+        self.pipeline.replica()
     }
 
     /// Returns the roster as of the last commit.
@@ -151,8 +151,8 @@ impl Process {
     }
 
     /// Returns the roster including uncommitted changes, on which decisions are based.
-    pub fn decided(&self) -> Roster {
-        self.roster.after(self.replica(), self.replica().untold_records())
+    pub fn pending_roster(&self) -> Roster {
+        self.roster.with_changes(self.replica(), self.replica().unnotified_records())
     }
 
     /// Returns whether this node has joined and is a current member of its own roster.
@@ -163,12 +163,12 @@ impl Process {
     /// Returns whether this node knows that it was removed, and so no longer communicates.
     pub fn is_parked(&self) -> bool {
         let me = self.roster.member(&self.replica().node_id());
-        me.is_some_and(|m| matches!(m.standing, Standing::Removed(_)))
+        me.is_some_and(|m| matches!(m.standing, MembershipState::Removed(_)))
     }
 
     /// Returns whether a resync is in progress, during which requests must wait.
-    pub fn is_returning(&self) -> bool {
-        self.desk.room() == 0
+    pub fn is_resyncing(&self) -> bool {
+        self.pipeline.remaining_capacity() == 0
     }
 
     /// Returns the digest that nodes compare to detect divergence.
@@ -196,25 +196,26 @@ impl Process {
     ) -> Result<(Vec<SignedChange>, Vec<Effect>), WriteError> {
         let actor = Actor { who: "root".into(), via: "simulation".into() };
         let paths: Vec<Path> = edits.iter().map(|(path, _)| path.clone()).collect();
-        let accepted = self.desk.write(edits, actor, self.incarnation, false, now)?;
-        let Accepted { written, .. } = accepted;
-        let said_by = written.iter().filter_map(|written| match &written.change {
+        let accepted = self.pipeline.write(edits, actor, self.incarnation, false, now)?;
+        let AcceptedWrite { written, .. } = accepted;
+        let dots = written.iter().filter_map(|written| match &written.change {
             Some(change) => Some(change.dot),
             None => self.latest_change(&written.path),
         });
-        let said_by: Vec<Dot> = said_by.collect();
+        let dots: Vec<Dot> = dots.collect();
         let changes: Vec<_> = written.into_iter().filter_map(|written| written.change).collect();
         let mut effects = Vec::new();
-        match self.flaw {
-            Some(Flaw::SpeaksBeforeCommit) => self.push(&changes, &mut effects),
-            Some(Flaw::AcknowledgesBeforeCommit) => {
-                effects.extend(said_by.iter().copied().map(Effect::Acknowledge));
+        match self.bug {
+            Some(InjectedBug::PushesBeforeCommit) => self.push(&changes, &mut effects),
+            Some(InjectedBug::AcknowledgesBeforeCommit) => {
+                effects.extend(dots.iter().copied().map(Effect::Acknowledge));
             }
             _ => {}
         }
-        said_by.into_iter().for_each(|dot| self.desk.answer_after_commit(Then::Acknowledge(dot)));
-        self.look(&paths, &mut effects);
-        self.step(now, &mut effects);
+        dots.into_iter()
+            .for_each(|dot| self.pipeline.reply_after_commit(DeferredAction::Acknowledge(dot)));
+        self.simulate_read(&paths, &mut effects);
+        self.drive_pipeline(now, &mut effects);
         Ok((changes, effects))
     }
 
@@ -223,14 +224,16 @@ impl Process {
     }
 
     /// Simulates a read of these documents. Changes by other nodes may be visible immediately.
-    fn look(&mut self, paths: &[Path], effects: &mut Vec<Effect>) {
+    fn simulate_read(&mut self, paths: &[Path], effects: &mut Vec<Effect>) {
         let me = self.replica().node_id();
         let documents = paths.iter().filter_map(|path| self.replica().document(path));
         let shown = documents.flat_map(|document| document.fields()).map(|(_, _, c)| c.dot);
         let shown: Vec<Dot> = shown.filter(|dot| dot.writer.node == me).collect();
-        if self.flaw == Some(Flaw::ShowsBeforeCommit) {
+        if self.bug == Some(InjectedBug::ShowsBeforeCommit) {
             effects.push(Effect::Show(shown));
-        } else if let Some(Then::Show(shown)) = self.desk.answer_read(Then::Show(shown)) {
+        } else if let Some(DeferredAction::Show(shown)) =
+            self.pipeline.gate_read_reply(DeferredAction::Show(shown))
+        {
             effects.push(Effect::Show(shown));
         }
     }
@@ -238,89 +241,98 @@ impl Process {
     /// Opens a session with a newcomer as soon as its admission is stored.
     pub fn greet(&mut self, newcomer: NodeId, session: u64, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
-        self.desk.answer_after_commit(Then::Greet { newcomer, session });
-        self.step(now, &mut effects);
+        self.pipeline.reply_after_commit(DeferredAction::Greet { newcomer, session });
+        self.drive_pipeline(now, &mut effects);
         effects
     }
 
     /// Polls the write pipeline after an input and handles its outputs.
-    fn step(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        while let Some(next) = self.desk.proceed() {
+    fn drive_pipeline(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        while let Some(next) = self.pipeline.poll() {
             match next {
-                Next::Commit(_) => effects.push(Effect::Store),
-                Next::Speak(speech) => self.speak(speech, now, effects),
+                PipelineAction::Commit(_) => effects.push(Effect::Store),
+                PipelineAction::Speak(post_commit) => {
+                    self.run_post_commit(post_commit, now, effects)
+                }
             }
         }
     }
 
     /// Returns the commit that is being stored.
-    pub fn storing(&self) -> Option<&Commit> {
-        self.desk.committing()
+    pub fn pending_commit(&self) -> Option<&Commit> {
+        self.pipeline.commit_in_flight()
     }
 
     /// Handles a successful commit, and returns the effects that were waiting for it.
-    pub fn stored(&mut self, now: Now) -> Vec<Effect> {
+    pub fn on_stored(&mut self, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
-        let speech = self.desk.committed();
-        self.speak(speech, now, &mut effects);
-        self.step(now, &mut effects);
+        let post_commit = self.pipeline.committed();
+        self.run_post_commit(post_commit, now, &mut effects);
+        self.drive_pipeline(now, &mut effects);
         effects
     }
 
     /// Handles a failed commit: reloads from disk under a new incarnation. Pending writes fail, and
     /// sessions that lost changes end.
-    pub fn failed(&mut self, stored: Replica, incarnation: u64) {
-        for then in self.desk.failed() {
-            match then {
-                Then::Merged { session }
-                | Then::Absorb { session, .. }
-                | Then::Returned { session }
-                | Then::Reopen { session } => self.end_session(session),
+    pub fn on_store_failed(&mut self, stored: Replica, incarnation: u64) {
+        for action in self.pipeline.failed() {
+            match action {
+                DeferredAction::Merged { session }
+                | DeferredAction::Absorb { session, .. }
+                | DeferredAction::Resynced { session }
+                | DeferredAction::Reopen { session } => self.end_session(session),
                 _ => {}
             }
         }
         self.incarnation = incarnation;
-        self.asking = None;
-        let untold = self.desk.reloaded(stored);
+        self.gc_round = None;
+        let unpublished = self.pipeline.reloaded(stored);
         self.roster = Roster::of(self.replica());
-        self.check_told(&untold);
+        self.check_atomic_publish(&unpublished);
     }
 
-    fn speak(&mut self, speech: Speech<Then>, now: Now, effects: &mut Vec<Effect>) {
-        let Speech { news, push, replies, anew, .. } = speech;
-        self.check_told(&news);
-        if anew {
+    fn run_post_commit(
+        &mut self,
+        post_commit: PostCommit<DeferredAction>,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) {
+        let PostCommit { news, push, replies, anew: is_reloaded, .. } = post_commit;
+        self.check_atomic_publish(&news);
+        if is_reloaded {
             self.roster = Roster::of(self.replica());
         }
         let records = news.iter().map(|change| &change.path).filter(|path| path.is_reserved());
         let records: BTreeSet<&Path> = records.collect();
         if !records.is_empty() {
-            self.roster = self.roster.after(self.replica(), records);
+            self.roster = self.roster.with_changes(self.replica(), records);
         }
-        if self.flaw != Some(Flaw::SpeaksBeforeCommit) {
+        if self.bug != Some(InjectedBug::PushesBeforeCommit) {
             self.push(&push, effects);
         }
-        for then in replies {
-            match then {
-                Then::Acknowledge(dot) => effects.push(Effect::Acknowledge(dot)),
-                Then::Show(dots) => effects.push(Effect::Show(dots)),
-                Then::Merged { .. } => {}
-                Then::Absorb { seen, .. } => {
+        for action in replies {
+            match action {
+                DeferredAction::Acknowledge(dot) => effects.push(Effect::Acknowledge(dot)),
+                DeferredAction::Show(dots) => effects.push(Effect::Show(dots)),
+                DeferredAction::Merged { .. } => {}
+                DeferredAction::Absorb { seen, .. } => {
                     self.joined = true;
                     effects.push(Effect::Joined);
-                    self.desk.absorb(&seen);
+                    self.pipeline.absorb(&seen);
                 }
-                Then::Returned { session } => {
+                DeferredAction::Resynced { session } => {
                     self.end_session(session);
                     self.joined = true;
-                    effects.extend([Effect::Returned, Effect::Joined]);
+                    effects.extend([Effect::Resynced, Effect::Joined]);
                 }
-                Then::Agreed(agreed) => self.tell_all(&agreed, effects),
-                Then::Reopen { session } => self.reopen(session, effects),
-                Then::Greet { newcomer, session } => self.begin(newcomer, session, effects),
-                Then::Send { to, body } => self.send(to, body, effects),
-                Then::Meet { from, vouched, body } => {
-                    self.meet(from, vouched, body, now, effects);
+                DeferredAction::Agreed(agreed) => self.broadcast_certificate(&agreed, effects),
+                DeferredAction::Reopen { session } => self.reopen(session, effects),
+                DeferredAction::Greet { newcomer, session } => {
+                    self.start_session(newcomer, session, effects)
+                }
+                DeferredAction::Send { to, body } => self.send(to, body, effects),
+                DeferredAction::Authenticate { from, vouched, body } => {
+                    self.authenticate(from, vouched, body, now, effects);
                 }
             }
         }
@@ -328,26 +340,29 @@ impl Process {
 
     /// Checks that the changes of one commit are published atomically: once one is published, so
     /// are all of that commit's changes that are stored here.
-    fn check_told(&mut self, news: &[SignedChange]) {
-        self.told.extend(news.iter().map(|change| change.dot));
-        if self.flaw.is_some() {
+    fn check_atomic_publish(&mut self, news: &[SignedChange]) {
+        self.published.extend(news.iter().map(|change| change.dot));
+        if self.bug.is_some() {
             // Leave the effects of an injected bug to the invariant checks.
             return;
         }
-        let replica = self.desk.replica();
-        for change in news.iter().filter(|change| !self.shown.contains(&change.dot)) {
+        let replica = self.pipeline.replica();
+        for change in news.iter().filter(|change| !self.proofs.contains(&change.dot)) {
             let Some(commit) = change.commit else { continue };
             let writer = change.dot.writer;
             let kept = (commit.first..=commit.last).map(|seq| Dot { writer, seq });
             let mut kept = kept.filter(|dot| replica.change(dot).is_some());
             let last = Dot { writer, seq: commit.last };
             assert!(replica.knows(&last), "{change:?} is published before its commit is complete");
-            assert!(kept.all(|dot| self.told.contains(&dot)), "{change:?} is published without the rest of its commit");
+            assert!(
+                kept.all(|dot| self.published.contains(&dot)),
+                "{change:?} is published without the rest of its commit"
+            );
         }
     }
 
     fn push(&self, changes: &[SignedChange], effects: &mut Vec<Effect>) {
-        let floor = self.replica().stored_floor().mark().id;
+        let floor = self.replica().stored_gc_watermark().version().id;
         for change in changes {
             for peer in self.peers() {
                 self.send(peer, Body::Push(change.clone(), floor), effects);
@@ -358,7 +373,7 @@ impl Process {
     fn send(&self, to: NodeId, body: Body, effects: &mut Vec<Effect>) {
         if !self.is_parked() {
             let me = self.replica().node_id();
-            let vouched = roster::admission_chain(self.replica(), &me, VOUCHED_MAX);
+            let vouched = roster::admission_chain(self.replica(), &me, ADMISSION_CHAIN_MAX);
             effects.push(Effect::Send { to, vouched, body });
         }
     }

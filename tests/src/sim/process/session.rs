@@ -6,13 +6,13 @@
 use std::cmp::Ordering;
 
 use peerage_proto::id::NodeId;
-use peerage_proto::replica::floor::FloorMark;
-use peerage_proto::replica::sync::{Have, Seen};
-use peerage_proto::replica::{Agreed, Holdings, SignedChange};
+use peerage_proto::replica::gc_watermark::GcVersion;
+use peerage_proto::replica::sync::{ProvenVector, SyncSummary};
+use peerage_proto::replica::{GcCertificate, ReplicaSnapshot, SignedChange};
 use peerage_proto::time::Now;
 
-use super::{Effect, Process, Then};
-use crate::sim::flaw::Flaw;
+use super::{DeferredAction, Effect, Process};
+use crate::sim::injected_bugs::InjectedBug;
 use crate::sim::network::{Body, Part};
 
 /// Maximum number of changes in one part of a session.
@@ -21,7 +21,7 @@ const CHANGES_PER_PART: usize = 4;
 /// The state of one session. It is kept after the session's end, so that a late part opens no new
 /// session.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct SimSyncSession {
     peer: NodeId,
     /// The run number of the peer's process; `None` until it responds.
     peer_run: Option<u64>,
@@ -30,21 +30,21 @@ pub(super) struct Stream {
     /// The sequence number of the next part to send.
     sent: usize,
     /// The GC watermark that this side last announced.
-    floor: FloorMark,
+    watermark: GcVersion,
     /// Whether the peer's latest GC certificates have arrived. `reopens` is set until this side has
     /// announced its resulting state.
-    leveled: bool,
+    has_certificates: bool,
     reopens: bool,
     /// The peer's summary, if it arrived before this side reopened.
-    theirs: Option<Have>,
+    peer_summary: Option<SyncSummary>,
     /// The snapshot being received during a resync.
-    taken: Option<Holdings>,
+    snapshot: Option<ReplicaSnapshot>,
     ended: bool,
 }
 
 /// Identifies the session and the position of a part.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct PartHeader {
     pub(super) from: NodeId,
     pub(super) session: u64,
     pub(super) from_run: u64,
@@ -56,40 +56,45 @@ impl Process {
     /// Opens an anti-entropy session.
     pub fn open_session(&mut self, peer: NodeId, session: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
-        self.begin(peer, session, &mut effects);
+        self.start_session(peer, session, &mut effects);
         effects
     }
 
-    pub(super) fn begin(&mut self, peer: NodeId, session: u64, effects: &mut Vec<Effect>) {
-        self.enter(session, peer, None);
-        self.open(session, effects);
+    pub(super) fn start_session(&mut self, peer: NodeId, session: u64, effects: &mut Vec<Effect>) {
+        self.insert_session(session, peer, None);
+        self.send_summary(session, effects);
     }
 
-    fn enter(&mut self, session: u64, peer: NodeId, peer_run: Option<u64>) {
-        let stream = Stream {
+    fn insert_session(&mut self, session: u64, peer: NodeId, peer_run: Option<u64>) {
+        let stream = SimSyncSession {
             peer,
             peer_run,
             next: 0,
             sent: 0,
-            floor: FloorMark::default(),
-            leveled: false,
+            watermark: GcVersion::default(),
+            has_certificates: false,
             reopens: false,
-            theirs: None,
-            taken: None,
+            peer_summary: None,
+            snapshot: None,
             ended: false,
         };
         self.sessions.insert(session, stream);
     }
 
     /// Sends the summary of this node's state.
-    fn open(&mut self, session: u64, effects: &mut Vec<Effect>) {
+    fn send_summary(&mut self, session: u64, effects: &mut Vec<Effect>) {
         let replica = self.replica();
-        let (vector, floor) = (replica.durable_vector().clone(), replica.stored_floor().mark());
-        let contents = replica.contents();
+        let (vector, floor) =
+            (replica.durable_vector().clone(), replica.stored_gc_watermark().version());
+        let contents = replica.content_fingerprint();
         if let Some(stream) = self.sessions.get_mut(&session) {
-            stream.floor = floor;
+            stream.watermark = floor;
         }
-        self.send_part(session, Part::Open(Have { vector, floor, contents, salt: 1 }), effects);
+        self.send_part(
+            session,
+            Part::Open(SyncSummary { vector, floor, contents, salt: 1 }),
+            effects,
+        );
     }
 
     pub(super) fn reopen(&mut self, session: u64, effects: &mut Vec<Effect>) {
@@ -97,24 +102,24 @@ impl Process {
             return;
         };
         stream.reopens = false;
-        let theirs = stream.theirs.take();
-        self.open(session, effects);
+        let theirs = stream.peer_summary.take();
+        self.send_summary(session, effects);
         if let Some(theirs) = theirs {
-            self.meet_peer(session, &theirs, effects);
+            self.handle_summary(session, &theirs, effects);
         }
     }
 
-    pub(super) fn take_part(
+    pub(super) fn handle_part(
         &mut self,
-        place: Place,
+        header: PartHeader,
         part: Part,
         now: Now,
         effects: &mut Vec<Effect>,
     ) {
-        let Place { from, session, from_run, to_run, index } = place;
+        let PartHeader { from, session, from_run, to_run, index } = header;
         let answers = to_run.is_none() && index == 0 && !self.sessions.contains_key(&session);
         if answers {
-            self.enter(session, from, Some(from_run));
+            self.insert_session(session, from, Some(from_run));
         }
         let Some(stream) = self.sessions.get_mut(&session) else { return };
         let is_its = stream.peer == from
@@ -123,7 +128,7 @@ impl Process {
         if !is_its || stream.ended || index < stream.next {
             return;
         }
-        if index > stream.next && self.flaw != Some(Flaw::AbsorbsCutSessions) {
+        if index > stream.next && self.bug != Some(InjectedBug::AcceptsTruncatedSessions) {
             stream.ended = true;
             return;
         }
@@ -131,52 +136,54 @@ impl Process {
         match part {
             Part::Open(have) => {
                 if answers {
-                    self.open(session, effects);
+                    self.send_summary(session, effects);
                 }
                 match self.sessions.get_mut(&session).filter(|stream| stream.reopens) {
-                    Some(stream) => stream.theirs = Some(have),
-                    None => self.meet_peer(session, &have, effects),
+                    Some(stream) => stream.peer_summary = Some(have),
+                    None => self.handle_summary(session, &have, effects),
                 }
             }
-            Part::Cuts(cuts) => self.level(session, &cuts),
-            Part::Changes(changes) => match &mut stream.taken {
+            Part::GcCertificates(cuts) => self.apply_certificates(session, &cuts),
+            Part::Changes(changes) => match &mut stream.snapshot {
                 Some(holdings) => holdings.changes.extend(changes),
                 None => {
                     self.merge(changes, now);
-                    self.desk.answer_after_commit(Then::Merged { session });
+                    self.pipeline.reply_after_commit(DeferredAction::Merged { session });
                 }
             },
-            Part::Floor(floor) => {
-                if let Some(holdings) = &mut stream.taken {
+            Part::Watermark(floor) => {
+                if let Some(holdings) = &mut stream.snapshot {
                     holdings.floor = floor;
                 }
             }
             Part::End(seen) => {
                 stream.ended = true;
-                match stream.taken.take() {
+                match stream.snapshot.take() {
                     Some(holdings) => {
-                        let Seen { vector, tallies } = seen;
-                        self.take_over(session, Holdings { vector, tallies, ..holdings }, now);
+                        let ProvenVector { vector, tallies } = seen;
+                        self.resync(session, ReplicaSnapshot { vector, tallies, ..holdings }, now);
                     }
-                    None => self.desk.answer_after_commit(Then::Absorb { session, seen }),
+                    None => {
+                        self.pipeline.reply_after_commit(DeferredAction::Absorb { session, seen })
+                    }
                 }
             }
         }
     }
 
     /// Continues the session after receiving the peer's summary.
-    fn meet_peer(&mut self, session: u64, theirs: &Have, effects: &mut Vec<Effect>) {
-        let mark = self.replica().stored_floor().mark();
+    fn handle_summary(&mut self, session: u64, theirs: &SyncSummary, effects: &mut Vec<Effect>) {
+        let mark = self.replica().stored_gc_watermark().version();
         let Some(stream) = self.sessions.get_mut(&session) else { return };
-        let order = match self.flaw {
-            Some(Flaw::IgnoresFloors) => Ordering::Equal,
-            _ => stream.floor.cmp(&theirs.floor),
+        let order = match self.bug {
+            Some(InjectedBug::IgnoresWatermarks) => Ordering::Equal,
+            _ => stream.watermark.cmp(&theirs.floor),
         };
-        if order != Ordering::Equal && !stream.leveled {
-            let cuts = self.replica().stored_floor().latest().to_vec();
-            return self.send_part(session, Part::Cuts(cuts), effects);
+        if order != Ordering::Equal && !stream.has_certificates {
+            let cuts = self.replica().stored_gc_watermark().recent_rounds().to_vec();
+            return self.send_part(session, Part::GcCertificates(cuts), effects);
         }
-        if stream.floor != mark && self.flaw != Some(Flaw::IgnoresFloors) {
+        if stream.watermark != mark && self.bug != Some(InjectedBug::IgnoresWatermarks) {
             // A GC round completed meanwhile. Leave the sync to the next session.
             stream.ended = true;
             return;
@@ -187,36 +194,39 @@ impl Process {
                 self.send_all(session, &changes, seen, effects);
             }
             Ordering::Less => {
-                stream.taken = Some(Holdings::default());
-                self.send_part(session, Part::End(Seen::default()), effects);
+                stream.snapshot = Some(ReplicaSnapshot::default());
+                self.send_part(session, Part::End(ProvenVector::default()), effects);
             }
             Ordering::Greater => {
-                let Holdings { changes, vector, tallies, floor } = self.replica().holdings();
-                self.send_part(session, Part::Floor(floor), effects);
-                self.send_all(session, &changes, Seen { vector, tallies }, effects);
+                let ReplicaSnapshot { changes, vector, tallies, floor } = self.replica().snapshot();
+                self.send_part(session, Part::Watermark(floor), effects);
+                self.send_all(session, &changes, ProvenVector { vector, tallies }, effects);
             }
         }
     }
 
     /// Applies the peer's latest GC certificates as far as possible, then reopens the session.
-    fn level(&mut self, session: u64, cuts: &[Agreed]) {
+    fn apply_certificates(&mut self, session: u64, cuts: &[GcCertificate]) {
         if let Some(stream) = self.sessions.get_mut(&session) {
-            (stream.leveled, stream.reopens) = (true, true);
+            (stream.has_certificates, stream.reopens) = (true, true);
         }
         for cut in cuts {
-            self.desk.add(cut);
+            self.pipeline.apply_gc(cut);
         }
-        self.desk.answer_after_commit(Then::Reopen { session });
+        self.pipeline.reply_after_commit(DeferredAction::Reopen { session });
     }
 
-    fn take_over(&mut self, session: u64, holdings: Holdings, now: Now) {
-        assert!(holdings.is_whole(), "no host of a simulated world leaves out a value that shows");
-        if self.flaw == Some(Flaw::ReturnsByMerging) {
-            self.desk.merge(holdings.changes, false, now);
-            let seen = Seen { vector: holdings.vector, tallies: holdings.tallies };
-            return self.desk.answer_after_commit(Then::Absorb { session, seen });
+    fn resync(&mut self, session: u64, holdings: ReplicaSnapshot, now: Now) {
+        assert!(
+            holdings.is_complete(),
+            "no host of a simulated world leaves out a value that shows"
+        );
+        if self.bug == Some(InjectedBug::ResyncsByMerging) {
+            self.pipeline.merge(holdings.changes, false, now);
+            let seen = ProvenVector { vector: holdings.vector, tallies: holdings.tallies };
+            return self.pipeline.reply_after_commit(DeferredAction::Absorb { session, seen });
         }
-        self.desk.take_over(holdings, now, Then::Returned { session });
+        self.pipeline.request_resync(holdings, now, DeferredAction::Resynced { session });
     }
 
     /// Ends a session whose changes were lost locally.
@@ -230,7 +240,7 @@ impl Process {
         &mut self,
         session: u64,
         changes: &[SignedChange],
-        seen: Seen,
+        seen: ProvenVector,
         effects: &mut Vec<Effect>,
     ) {
         let parts = changes.chunks(CHANGES_PER_PART).map(|chunk| Part::Changes(chunk.to_vec()));

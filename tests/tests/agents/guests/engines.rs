@@ -5,132 +5,134 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use peerage_tests::Agent;
-use peerage_tests::dockerd::{Dockerd, Mood, only};
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::dockerd::{Dockerd, DockerdMode, engines_config};
 use peerage_tests::process::rss_bytes;
+use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
-use super::{branch, guests, names, run, shows};
+use super::{guests, names, run, tree_branch, wait_for_guest};
 
-fn alone(dockerd: &Dockerd) -> Agent {
+fn standalone_agent(dockerd: &Dockerd) -> Agent {
     let mut agent = dockerd.agent("pve-1");
     agent.restart();
     agent
 }
 
 #[track_caller]
-fn is(agent: &Agent, health: &str) -> Value {
-    let engine = || branch(agent, "pve-1")["engines"][0].clone();
+fn wait_for_health(agent: &Agent, health: &str) -> Value {
+    let engine = || tree_branch(agent, "pve-1")["engines"][0].clone();
     until(&format!("the engine is {health}"), LATER, engine, |engine| engine["health"] == health)
 }
 
 #[test]
-fn the_lower_of_two_versions_is_spoken() {
+fn lower_api_version_is_negotiated() {
     for (versions, prefix) in
         [((24, 24), "/v1.24"), ((12, 41), "/v1.41"), ((44, 55), "/v1.52"), ((60, 70), "")]
     {
-        let dockerd = Dockerd::speaking(versions, &["web"]);
-        let agent = alone(&dockerd);
-        shows(&agent, "web", |web| web["state"] == "running");
-        dockerd.set("web", "paused");
-        shows(&agent, "web", |web| web["state"] == "paused");
+        let dockerd = Dockerd::with_api_versions(versions, &["web"]);
+        let agent = standalone_agent(&dockerd);
+        wait_for_guest(&agent, "web", |web| web["state"] == "running");
+        dockerd.set_state("web", "paused");
+        wait_for_guest(&agent, "web", |web| web["state"] == "paused");
         let last = dockerd.requests().into_iter().rfind(|path| path.contains("containers/json"));
         assert_eq!(last, Some(format!("{prefix}/containers/json?all=1")), "{versions:?}");
     }
 }
 
 #[test]
-fn a_state_that_nobody_has_thought_of_loses_no_container_and_no_name_moves_the_cursor() {
-    let dockerd = Dockerd::with(&["web", "a\u{1b}[2J/b"]);
-    dockerd.set("web", "hibernating");
-    let agent = alone(&dockerd);
-    let web = shows(&agent, "web", Value::is_object);
+fn unknown_state_is_listed_and_names_are_sanitized() {
+    let dockerd = Dockerd::with_containers(&["web", "a\u{1b}[2J/b"]);
+    dockerd.set_state("web", "hibernating");
+    let agent = standalone_agent(&dockerd);
+    let web = wait_for_guest(&agent, "web", Value::is_object);
     assert_eq!((&web["state"], &web["engine_state"]), (&json!("unknown"), &json!("hibernating")));
     assert_eq!(names(&guests(&agent, "")), ["_a[2J_b", "web"]);
 }
 
 #[test]
-fn of_500_containers_only_the_one_that_changes_is_inspected_again() {
+fn only_the_changed_container_is_inspected_again() {
     let all: Vec<String> = (0..500).map(|number| format!("c{number}")).collect();
-    let dockerd = Dockerd::with(&all.iter().map(String::as_str).collect::<Vec<_>>());
-    let agent = alone(&dockerd);
+    let dockerd = Dockerd::with_containers(&all.iter().map(String::as_str).collect::<Vec<_>>());
+    let agent = standalone_agent(&dockerd);
     let dated = || guests(&agent, "").iter().filter(|guest| guest["since"].is_string()).count();
     until("all are inspected", LATER, dated, |count| *count == 500);
     let inspections = || dockerd.requests().iter().filter(|path| path.len() > 64).count();
     let before = inspections();
 
-    dockerd.set("c7", "exited");
+    dockerd.set_state("c7", "exited");
 
-    shows(&agent, "c7", |guest| guest["engine_state"] == "exited (0)");
+    wait_for_guest(&agent, "c7", |guest| guest["engine_state"] == "exited (0)");
     assert_eq!((before, inspections()), (500, 501));
 }
 
 #[test]
-fn a_container_that_died_is_shown_as_stopped_although_the_list_of_its_engine_lags() {
-    for mood in [Mood::StaleList, Mood::StaleUntilInspected] {
-        let dockerd = Dockerd::with(&["web"]);
-        let agent = alone(&dockerd);
-        shows(&agent, "web", |web| web["since"].is_string());
+fn dead_container_shows_as_stopped_despite_a_stale_list() {
+    for mode in [DockerdMode::StaleList, DockerdMode::StaleUntilInspected] {
+        let dockerd = Dockerd::with_containers(&["web"]);
+        let agent = standalone_agent(&dockerd);
+        wait_for_guest(&agent, "web", |web| web["since"].is_string());
 
-        dockerd.behave(mood);
-        dockerd.set("web", "exited");
+        dockerd.set_mode(mode);
+        dockerd.set_state("web", "exited");
 
-        shows(&agent, "web", |web| web["engine_state"] == "exited (0)");
+        wait_for_guest(&agent, "web", |web| web["engine_state"] == "exited (0)");
     }
 }
 
 #[test]
-fn an_answer_of_100_mb_or_of_nonsense_leaves_the_last_guests_with_their_age() {
-    let dockerd = Dockerd::with(&["web"]);
-    let agent = alone(&dockerd);
-    shows(&agent, "web", |web| web["state"] == "running");
+fn oversized_or_invalid_list_keeps_the_last_known_guests() {
+    let dockerd = Dockerd::with_containers(&["web"]);
+    let agent = standalone_agent(&dockerd);
+    wait_for_guest(&agent, "web", |web| web["state"] == "running");
     let before = rss_bytes(agent.pid());
-    for (mood, words) in [(Mood::Flood, "larger than 16 MiB"), (Mood::Nonsense, "cannot be parsed")] {
-        dockerd.behave(mood);
-        let engine = is(&agent, "failed");
+    for (mode, words) in
+        [(DockerdMode::Flood, "larger than 16 MiB"), (DockerdMode::InvalidJson, "cannot be parsed")]
+    {
+        dockerd.set_mode(mode);
+        let engine = wait_for_health(&agent, "failed");
         assert!(engine["message"].as_str().unwrap().contains(words), "{engine}");
-        shows(&agent, "web", |web| web["state"] == "running" && web["age_s"].is_number());
+        wait_for_guest(&agent, "web", |web| web["state"] == "running" && web["age_s"].is_number());
         assert!(rss_bytes(agent.pid()) - before < 60e6);
 
-        dockerd.behave(Mood::Well);
-        shows(&agent, "web", |web| web["age_s"].is_null());
+        dockerd.set_mode(DockerdMode::Healthy);
+        wait_for_guest(&agent, "web", |web| web["age_s"].is_null());
     }
 }
 
 #[test]
-fn events_that_break_off_in_the_middle_of_a_line_are_followed_by_the_whole_list() {
-    let dockerd = Dockerd::with(&["web"]);
-    let agent = alone(&dockerd);
-    shows(&agent, "web", |web| web["state"] == "running");
-    dockerd.behave(Mood::CutEvents);
+fn truncated_event_stream_triggers_a_full_list() {
+    let dockerd = Dockerd::with_containers(&["web"]);
+    let agent = standalone_agent(&dockerd);
+    wait_for_guest(&agent, "web", |web| web["state"] == "running");
+    dockerd.set_mode(DockerdMode::CutEvents);
     for state in ["paused", "running", "paused"] {
-        dockerd.set("web", state);
-        shows(&agent, "web", |web| web["state"] == state && web["age_s"].is_null());
+        dockerd.set_state("web", state);
+        wait_for_guest(&agent, "web", |web| web["state"] == state && web["age_s"].is_null());
     }
 }
 
 #[test]
-fn an_engine_that_hangs_delays_no_other_is_a_notice_and_heals_alone() {
-    let (docker, podman) = (Dockerd::with(&["web"]), Dockerd::with(&["db"]));
+fn hung_engine_is_reported_blocks_no_other_and_recovers() {
+    let (docker, podman) = (Dockerd::with_containers(&["web"]), Dockerd::with_containers(&["db"]));
     let mut agent = Agent::named("pve-1")
-        .config(&only(&[("docker", docker.socket()), ("podman", podman.socket())]));
+        .config(&engines_config(&[("docker", docker.socket()), ("podman", podman.socket())]));
     agent.restart();
-    shows(&agent, "web", Value::is_object);
+    wait_for_guest(&agent, "web", Value::is_object);
 
-    docker.behave(Mood::Hung);
-    docker.set("web", "exited");
+    docker.set_mode(DockerdMode::Hung);
+    docker.set_state("web", "exited");
 
-    is(&agent, "hung");
-    run(&agent, "guest pause pve-1/db").exits(0);
-    let listed = run(&agent, "guests").exits(0);
+    wait_for_health(&agent, "hung");
+    run(&agent, "guest pause pve-1/db").assert_exit(0);
+    let listed = run(&agent, "guests").assert_exit(0);
     assert!(
         listed.stdout.contains("running (running, ") && listed.stdout.contains("paused"),
         "{listed:?}"
     );
-    listed.says(&["docker on pve-1 (hung): it does not answer"]);
+    listed.assert_stderr(&["docker on pve-1 (hung): it does not answer"]);
     assert!(agent.status().to_string().contains("docker (hung)"));
-    docker.behave(Mood::Well);
-    shows(&agent, "web", |web| web["state"] == "stopped" && web["age_s"].is_null());
+    docker.set_mode(DockerdMode::Healthy);
+    wait_for_guest(&agent, "web", |web| web["state"] == "stopped" && web["age_s"].is_null());
     until(
         "the notice ends",
         Duration::from_secs(5),
@@ -140,38 +142,43 @@ fn an_engine_that_hangs_delays_no_other_is_a_notice_and_heals_alone() {
 }
 
 #[test]
-fn an_agent_that_starts_while_its_engine_is_away_shows_the_guests_of_its_last_run() {
-    let dockerd = Dockerd::with(&["web"]);
-    let mut agent = alone(&dockerd);
-    shows(&agent, "web", Value::is_object);
+fn cached_guests_are_shown_if_the_engine_is_down_at_start() {
+    let dockerd = Dockerd::with_containers(&["web"]);
+    let mut agent = standalone_agent(&dockerd);
+    wait_for_guest(&agent, "web", Value::is_object);
     agent.stop();
     dockerd.stop();
     agent.restart();
-    shows(&agent, "web", |web| web["state"] == "unknown" && web["age_s"].is_number());
+    wait_for_guest(&agent, "web", |web| web["state"] == "unknown" && web["age_s"].is_number());
 }
 
 #[test]
-fn one_name_in_two_engines_is_refused_in_its_short_form_with_both_long_ones() {
-    let (dockerd, lxc) = (Dockerd::with(&["web"]), tempfile::tempdir().unwrap());
+fn ambiguous_guest_name_is_refused_with_both_full_names() {
+    let (dockerd, lxc) = (Dockerd::with_containers(&["web"]), tempfile::tempdir().unwrap());
     fs::create_dir(lxc.path().join("web")).unwrap();
     fs::write(lxc.path().join("web/config"), "lxc.net.0.hwaddr = 00:16:3E:00:00:07\n").unwrap();
     let mut agent = Agent::named("pve-1")
-        .config(&only(&[("docker", dockerd.socket()), ("lxc", lxc.path().into())]));
+        .config(&engines_config(&[("docker", dockerd.socket()), ("lxc", lxc.path().into())]));
     agent.restart();
     until("both are listed", LATER, || guests(&agent, "").len(), |count| *count == 2);
 
-    run(&agent, "guest stop pve-1/web").exits(2).says(&["pve-1/docker:web or pve-1/lxc:web"]);
+    run(&agent, "guest stop pve-1/web")
+        .assert_exit(2)
+        .assert_stderr(&["pve-1/docker:web or pve-1/lxc:web"]);
 
     assert_eq!(dockerd.actions(), [""; 0]);
-    assert_eq!(run(&agent, "guest show pve-1/lxc:web --json").exits(0).json()["state"], "stopped");
     assert_eq!(
-        run(&agent, "who-has 00-16-3e-00-00-07 --json").exits(0).json()[0]["guest"]["engine"],
+        run(&agent, "guest show pve-1/lxc:web --json").assert_exit(0).json()["state"],
+        "stopped"
+    );
+    assert_eq!(
+        run(&agent, "who-has 00-16-3e-00-00-07 --json").assert_exit(0).json()[0]["guest"]["engine"],
         "lxc"
     );
 }
 
 #[test]
-fn of_the_files_of_proxmox_ve_only_the_guests_of_this_host_are_listed() {
+fn pve_engine_lists_only_the_guests_of_this_host() {
     let pve = tempfile::tempdir().unwrap();
     let write = |file: &str, text: &str| {
         let path = pve.path().join(file);
@@ -193,12 +200,12 @@ fn of_the_files_of_proxmox_ve_only_the_guests_of_this_host_are_listed() {
     write("nodes/a/lxc/101.conf", "hostname: dns\nonboot: 1\n");
     write("ha/resources.cfg", "vm: 100\n\tstate started\n");
     symlink("nodes/a", pve.path().join("local")).unwrap();
-    let mut agent = Agent::named("pve-1").config(&only(&[("pve", pve.path().into())]));
+    let mut agent = Agent::named("pve-1").config(&engines_config(&[("pve", pve.path().into())]));
     agent.restart();
 
-    shows(&agent, "mail", Value::is_object);
+    wait_for_guest(&agent, "mail", Value::is_object);
 
-    let told = |it: &Value| {
+    let summary = |it: &Value| {
         json!([
             it["key"],
             it["kind"],
@@ -209,22 +216,22 @@ fn of_the_files_of_proxmox_ve_only_the_guests_of_this_host_are_listed() {
         ])
     };
     assert_eq!(
-        guests(&agent, "").iter().map(told).collect::<Value>(),
+        guests(&agent, "").iter().map(summary).collect::<Value>(),
         json!([
             ["101", "container", "stopped", [], [], "autostart"],
             ["100", "vm", "running", ["bc:24:11:00:00:01"], ["mx", "prod"], "ha"],
         ])
     );
     write(".rrd", "pve2.3-vm/100:77:mail:paused:0:1\n");
-    shows(&agent, "mail", |mail| mail["state"] == "paused");
+    wait_for_guest(&agent, "mail", |mail| mail["state"] == "paused");
 }
 
 #[test]
-fn a_configuration_that_names_no_engine_or_no_path_is_told() {
+fn unknown_engine_or_invalid_path_in_config_is_reported() {
     for (config, words) in [
         ("[guests]\ndokker = 'off'", "there are: docker"),
         ("[guests]\ndocker = 'on'", "begins with /"),
     ] {
-        Agent::named("pve-1").config(config).run_to_end().exits(2).says(&[words]);
+        Agent::named("pve-1").config(config).run_to_end().assert_exit(2).assert_stderr(&[words]);
     }
 }

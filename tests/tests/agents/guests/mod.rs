@@ -8,15 +8,15 @@ mod sharing;
 mod system;
 
 use peerage_tests::dockerd::Dockerd;
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::Value;
 
 /// Builds a cluster of `pve-1`, without engines, and `pve-2`, with these containers. Waits until
 /// `pve-1` lists them.
-fn pair(names: &[&str]) -> (Fleet, Dockerd) {
-    let dockerd = Dockerd::with(names);
-    let fleet = Fleet::found_of(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
+fn fleet_with_containers(names: &[&str]) -> (Fleet, Dockerd) {
+    let dockerd = Dockerd::with_containers(names);
+    let fleet = Fleet::create_from(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
     until(
         "all are listed",
         LATER,
@@ -37,17 +37,17 @@ fn names(guests: &[Value]) -> Vec<&str> {
 
 /// Waits until a guest, as listed by `agent`, satisfies the predicate.
 #[track_caller]
-fn shows(agent: &Agent, name: &str, right: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_guest(agent: &Agent, name: &str, predicate: impl Fn(&Value) -> bool) -> Value {
     let look = || guests(agent, &format!("name:{name}")).pop().unwrap_or_default();
-    until(&format!("{} shows {name} so", agent.name()), LATER, look, right)
+    until(&format!("{} shows {name} so", agent.name()), LATER, look, predicate)
 }
 
 /// Returns a node's branch of the agent's tree.
-fn branch(agent: &Agent, node: &str) -> Value {
+fn tree_branch(agent: &Agent, node: &str) -> Value {
     agent.client().get(&format!("tree?target=node:{node}")).expect("it returns the tree")[0].clone()
 }
 
 /// Runs a CLI command line, split at spaces.
-fn run(agent: &Agent, line: &str) -> peerage_tests::Ran {
+fn run(agent: &Agent, line: &str) -> peerage_tests::ProcessOutput {
     agent.cli(&line.split(' ').collect::<Vec<_>>())
 }

@@ -6,24 +6,24 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use peerage_tests::dockerd::Dockerd;
-use peerage_tests::patience::{LATER, SOON, until};
-use peerage_tests::sim::keepers::cost;
+use peerage_tests::sim::inventory_replication::replication_cost;
+use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-use super::{branch, guests, names, pair, run, shows};
+use super::{fleet_with_containers, guests, names, run, tree_branch, wait_for_guest};
 
 #[test]
-fn the_tree_the_list_and_who_has_tell_the_guests_of_another_node() {
-    let (fleet, dockerd) = pair(&["web", "db"]);
-    dockerd.make(
+fn tree_list_and_who_has_show_remote_guests() {
+    let (fleet, dockerd) = fleet_with_containers(&["web", "db"]);
+    dockerd.create_container(
         "app",
         json!({"com.docker.compose.project": "shop", "PODMAN_SYSTEMD_UNIT": "wrong.service"}),
     );
-    dockerd.set("db", "exited");
-    shows(&fleet[0], "db", |db| db["state"] == "stopped");
+    dockerd.set_state("db", "exited");
+    wait_for_guest(&fleet[0], "db", |db| db["state"] == "stopped");
 
-    let tree = run(&fleet[0], "tree").exits(0).stdout;
+    let tree = run(&fleet[0], "tree").assert_exit(0).stdout;
 
     let expected = "\
 north: 2 nodes, 3 guests
@@ -34,19 +34,23 @@ north: 2 nodes, 3 guests
    └─ web  docker container  running
 ";
     assert_eq!(tree, expected);
-    let running =
-        run(&fleet[0], "guests --on pve-2 --engine docker --state running --json").exits(0).json();
+    let running = run(&fleet[0], "guests --on pve-2 --engine docker --state running --json")
+        .assert_exit(0)
+        .json();
     assert_eq!(names(running.as_array().unwrap()), ["app", "web"]);
     assert_eq!(running[0]["managed_by"], json!({"kind": "compose", "name": "shop"}));
     for what in ["172.17.0.1", "02:42:AC:11:00:01", "w?b"] {
         assert_eq!(
-            run(&fleet[0], &format!("who-has {what} --json")).exits(0).json()[0]["guest"]["name"],
+            run(&fleet[0], &format!("who-has {what} --json")).assert_exit(0).json()[0]["guest"]["name"],
             "web"
         );
     }
-    assert_eq!(run(&fleet[0], "who-has pve-2 --json").exits(0).json()[0]["guest"], Value::Null);
-    run(&fleet[0], "who-has 192.0.2.77").exits(3);
-    run(&fleet[0], "guests --state up").exits(2).says(&["running"]);
+    assert_eq!(
+        run(&fleet[0], "who-has pve-2 --json").assert_exit(0).json()[0]["guest"],
+        Value::Null
+    );
+    run(&fleet[0], "who-has 192.0.2.77").assert_exit(3);
+    run(&fleet[0], "guests --state up").assert_exit(2).assert_stderr(&["running"]);
     let summary = || fleet[0].members()[1]["guests"].clone();
     until("the node metadata has the counts", LATER, summary, |it| {
         it["containers"] == 3 && it["running"] == 2
@@ -54,8 +58,8 @@ north: 2 nodes, 3 guests
 }
 
 #[test]
-fn who_watches_on_another_node_is_told_of_each_change() {
-    let (fleet, dockerd) = pair(&["web"]);
+fn remote_watcher_receives_each_change() {
+    let (fleet, dockerd) = fleet_with_containers(&["web"]);
     let mut changes = fleet[0].events("guest-changes?target=state:running");
     let mut command = fleet[0].cli_command(&["guests", "--watch", "--json"]);
     let mut watching = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -69,7 +73,7 @@ fn who_watches_on_another_node_is_told_of_each_change() {
     assert!(lists.next().unwrap().unwrap().contains(r#""state":"running""#));
     assert_eq!(next()["gone"], false);
 
-    dockerd.set("web", "paused");
+    dockerd.set_state("web", "paused");
 
     assert_eq!(next()["gone"], true);
     assert!(lists.next().unwrap().unwrap().contains(r#""state":"paused""#));
@@ -78,37 +82,39 @@ fn who_watches_on_another_node_is_told_of_each_change() {
 }
 
 #[test]
-fn guests_that_nobody_alive_knows_are_told_as_not_known() {
-    let (mut fleet, _dockerd) = pair(&["web"]);
+fn guests_without_a_live_replica_are_reported_as_unknown() {
+    let (mut fleet, _dockerd) = fleet_with_containers(&["web"]);
     fleet.kill(&[0, 1]);
     let _ = fs::remove_dir_all(fleet[0].data().join("guests"));
     fleet[0].restart();
 
     assert_eq!(
-        (&branch(&fleet[0], "pve-2")["known"], guests(&fleet[0], "").len()),
+        (&tree_branch(&fleet[0], "pve-2")["known"], guests(&fleet[0], "").len()),
         (&json!(false), 0)
     );
-    run(&fleet[0], "tree").exits(0).says(&["the guests of pve-2 are not known"]);
+    run(&fleet[0], "tree").assert_exit(0).assert_stderr(&["the guests of pve-2 are not known"]);
 }
 
 #[test]
-fn a_node_that_stops_leaves_its_last_change_with_its_keepers() {
-    let dockerd = Dockerd::with(&["web"]);
-    let mut fleet = Fleet::found_of(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
+fn stopping_node_sends_its_last_change_to_its_replicas() {
+    let dockerd = Dockerd::with_containers(&["web"]);
+    let mut fleet = Fleet::create_from(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
     // More changes than the inventory replicas are sent within half a minute.
     for state in ["paused", "running", "paused", "running", "paused", "running", "dead"] {
-        dockerd.set("web", state);
-        let own = || branch(&fleet[1], "pve-2")["guests"][0]["engine_state"].clone();
+        dockerd.set_state("web", state);
+        let own = || tree_branch(&fleet[1], "pve-2")["guests"][0]["engine_state"].clone();
         until("it is listed", LATER, own, |own| own == state);
     }
     fleet[1].stop();
-    shows(&fleet[0], "web", |web| web["state"] == "unknown" && web["engine_state"] == "dead");
+    wait_for_guest(&fleet[0], "web", |web| {
+        web["state"] == "unknown" && web["engine_state"] == "dead"
+    });
 }
 
 #[test]
-fn keepers_cost_a_node_the_same_little_among_1000_nodes_as_among_10() {
+fn inventory_replication_cost_is_independent_of_cluster_size() {
     let span = Duration::from_secs(1000);
-    let (few, many) = (cost(10, 50, 0, span), cost(1000, 50, 0, span));
+    let (few, many) = (replication_cost(10, 50, 0, span), replication_cost(1000, 50, 0, span));
     assert!(
         many.bytes_per_second < 5.0 && many.bytes_per_second < 1.1 * few.bytes_per_second,
         "{few:?} {many:?}"
@@ -118,25 +124,25 @@ fn keepers_cost_a_node_the_same_little_among_1000_nodes_as_among_10() {
 
 #[cfg(feature = "system")]
 mod system {
-    use peerage_proto::guests::{KEEPERS, keepers};
+    use peerage_proto::guests::{REPLICA_COUNT, replica_holders};
     use peerage_proto::id::NodeId;
 
     use super::*;
 
     #[test]
-    fn the_guests_of_a_dead_node_are_shown_by_its_keepers_and_then_by_the_next_ones() {
-        let dockerd = Dockerd::with(&["web"]);
+    fn dead_nodes_inventory_is_served_and_re_replicated() {
+        let dockerd = Dockerd::with_containers(&["web"]);
         let others = (2..=7).map(|number| Agent::named(&format!("pve-{number}")));
         let mut fleet =
-            Fleet::found_of([dockerd.agent("pve-1")].into_iter().chain(others).collect());
+            Fleet::create_from([dockerd.agent("pve-1")].into_iter().chain(others).collect());
         let ids: Vec<NodeId> = fleet
             .iter()
             .map(|it| it.status()["node"]["id"].as_str().unwrap().parse().unwrap())
             .collect();
-        let ranked = keepers(ids[0], ids.clone(), ids.len()).into_iter();
+        let ranked = replica_holders(ids[0], ids.clone(), ids.len()).into_iter();
         let ranked: Vec<usize> =
             ranked.map(|id| ids.iter().position(|it| *it == id).unwrap()).collect();
-        let (first, next) = ranked.split_at(KEEPERS);
+        let (first, next) = ranked.split_at(REPLICA_COUNT);
         let keep = |fleet: &Fleet, all: &[usize]| {
             for agent in all.iter().map(|at| &fleet[*at]) {
                 let kept = || {
@@ -157,21 +163,25 @@ mod system {
 
         // No node has queried the guests yet, so only the replica holders know them.
         fleet.kill(&[0]);
-        shows(&fleet[first[0]], "web", is_old);
+        wait_for_guest(&fleet[first[0]], "web", is_old);
         fleet.kill(&first[..2]);
         keep(&fleet, &next[..2]);
         fleet.kill(&first[2..]);
         keep(&fleet, next);
-        shows(&fleet[next[2]], "web", is_old);
-        run(&fleet[next[2]], "guest stop pve-1/web").exits(5).says(&["pve-1 does not answer"]);
+        wait_for_guest(&fleet[next[2]], "web", is_old);
+        run(&fleet[next[2]], "guest stop pve-1/web")
+            .assert_exit(5)
+            .assert_stderr(&["pve-1 does not answer"]);
 
         // The replica holders have the inventory on disk.
         fleet.kill(next);
         next.iter().for_each(|at| fleet[*at].restart());
-        shows(&fleet[next[0]], "web", is_old);
+        wait_for_guest(&fleet[next[0]], "web", is_old);
 
-        dockerd.set("web", "paused");
+        dockerd.set_state("web", "paused");
         fleet[0].restart();
-        shows(&fleet[next[0]], "web", |web| web["state"] == "paused" && web["age_s"].is_null());
+        wait_for_guest(&fleet[next[0]], "web", |web| {
+            web["state"] == "paused" && web["age_s"].is_null()
+        });
     }
 }

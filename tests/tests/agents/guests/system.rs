@@ -1,80 +1,82 @@
 //! The guest pages of the web UI, in a browser connected to a node other than the guests' own.
 
 use peerage_tests::Browser;
-use peerage_tests::browser::Look;
+use peerage_tests::browser::DisplayMode;
 use peerage_tests::dockerd::Dockerd;
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
-use super::pair;
+use super::fleet_with_containers;
 
 #[test]
-fn the_pages_follow_the_guests_and_steer_them() {
+fn web_ui_tracks_and_controls_guests() {
     let many: Vec<String> = (0..120).map(|number| format!("job-{number:03}")).collect();
-    let (fleet, dockerd) =
-        pair(&[&["db", "web"][..], &many.iter().map(String::as_str).collect::<Vec<_>>()].concat());
-    let browser = Browser::before(&fleet[0]);
-    dockerd.make("web", json!({"pid": std::process::id().to_string()}));
-    the_list_is_paged_and_filtered_by_its_url(&browser);
-    an_open_page_follows_a_dockerd_that_stops_and_starts(&browser, &dockerd);
-    several_guests_are_stopped_after_a_preview(&browser, &dockerd);
-    one_guest_is_started_and_tagged(&browser);
-    many.iter().for_each(|name| dockerd.set(name, "exited"));
-    a_node_is_drained_and_resumed(&browser, &dockerd);
-    browser.is_content();
+    let (fleet, dockerd) = fleet_with_containers(
+        &[&["db", "web"][..], &many.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
+    );
+    let browser = Browser::signed_in(&fleet[0]);
+    dockerd.create_container("web", json!({"pid": std::process::id().to_string()}));
+    check_list_paging_and_filter(&browser);
+    check_live_updates_across_dockerd_restart(&browser, &dockerd);
+    check_bulk_stop_with_preview(&browser, &dockerd);
+    check_start_and_tag(&browser);
+    many.iter().for_each(|name| dockerd.set_state(name, "exited"));
+    check_drain_and_resume(&browser, &dockerd);
+    browser.assert_no_errors();
 }
 
 /// Saves a screenshot of the page and checks its accessibility.
-fn looks_right(browser: &Browser, name: &str) {
-    browser.picture(name);
-    assert_eq!(browser.barriers(), [""; 0], "{name}");
+fn check_page(browser: &Browser, name: &str) {
+    browser.screenshot(name);
+    assert_eq!(browser.accessibility_violations(), [""; 0], "{name}");
 }
 
-fn the_list_is_paged_and_filtered_by_its_url(browser: &Browser) {
+fn check_list_paging_and_filter(browser: &Browser) {
     browser.open("/guests");
-    browser.shows("[role=status]", "122");
+    browser.wait_for_text("[role=status]", "122");
     assert_eq!(browser.count("main tbody tr"), 100);
     browser.click("a[rel=next]");
-    browser.shows(".foot", "101 to 122 of 122");
+    browser.wait_for_text(".foot", "101 to 122 of 122");
     browser.fill("main input[name=q]", "name:db,web state:running\n");
-    browser.shows("[role=status]", "2 of 122");
+    browser.wait_for_text("[role=status]", "2 of 122");
     assert!(browser.path().starts_with("/guests?q=name"), "{}", browser.path());
 }
 
-fn an_open_page_follows_a_dockerd_that_stops_and_starts(browser: &Browser, dockerd: &Dockerd) {
+fn check_live_updates_across_dockerd_restart(browser: &Browser, dockerd: &Dockerd) {
     browser.open("/guests?q=name:db,web");
     dockerd.stop();
-    browser.shows("#troubles", "docker on pve-2 (absent)");
-    browser.shows("main tbody", "db unknown");
-    looks_right(browser, "guests");
-    dockerd.set("db", "paused");
+    browser.wait_for_text("#troubles", "docker on pve-2 (absent)");
+    browser.wait_for_text("main tbody", "db unknown");
+    check_page(browser, "guests");
+    dockerd.set_state("db", "paused");
     dockerd.start();
-    browser.shows("main tbody", "db paused");
+    browser.wait_for_text("main tbody", "db paused");
     assert_eq!(browser.count("#troubles"), 0);
-    dockerd.set("db", "running");
-    browser.shows("main tbody", "db running");
+    dockerd.set_state("db", "running");
+    browser.wait_for_text("main tbody", "db running");
 }
 
-fn several_guests_are_stopped_after_a_preview(browser: &Browser, dockerd: &Dockerd) {
+fn check_bulk_stop_with_preview(browser: &Browser, dockerd: &Dockerd) {
     browser.click("[data-all=guest]");
-    browser.shows("[data-count=guest]", "2");
+    browser.wait_for_text("[data-count=guest]", "2");
     browser.click("button[value=stop]");
-    browser.shows("h1", "Shutdown 2 guests");
-    looks_right(browser, "guests-preview");
+    browser.wait_for_text("h1", "Shutdown 2 guests");
+    check_page(browser, "guests-preview");
     assert_eq!(dockerd.actions(), [""; 0]);
     browser.click("button[value=stop]");
-    browser.shows("#outcomes", "pve-2/docker:web done");
+    browser.wait_for_text("#outcomes", "pve-2/docker:web done");
     assert_eq!(dockerd.actions().len(), 2);
 }
 
-fn one_guest_is_started_and_tagged(browser: &Browser) {
+fn check_start_and_tag(browser: &Browser) {
     browser.click("#outcomes tbody tr:last-child a");
-    browser.shows("h1", "web stopped");
+    browser.wait_for_text("h1", "web stopped");
     browser.click("#start");
-    browser.shows("h1", "web running");
-    browser.shows("#latest", "asks to start it");
-    let points =
-        || browser.run("return document.querySelector('#load polyline')?.points.length ?? 0");
+    browser.wait_for_text("h1", "web running");
+    browser.wait_for_text("#latest", "asks to start it");
+    let points = || {
+        browser.run_script("return document.querySelector('#load polyline')?.points.length ?? 0")
+    };
     until("its load is a chart", LATER, points, |points| points.as_u64() > Some(0));
     browser.fill("#tags", "prod edge\n");
     until(
@@ -83,25 +85,25 @@ fn one_guest_is_started_and_tagged(browser: &Browser) {
         || browser.count("[name=was][value='edge prod']"),
         |count| *count == 1,
     );
-    for look in [Look::Chinese, Look::Phone, Look::Plain] {
+    for look in [DisplayMode::Chinese, DisplayMode::Phone, DisplayMode::Plain] {
         let path = browser.path();
-        browser.look(look);
+        browser.set_display_mode(look);
         browser.open(&path);
-        looks_right(browser, "guest");
+        check_page(browser, "guest");
     }
 }
 
-fn a_node_is_drained_and_resumed(browser: &Browser, dockerd: &Dockerd) {
+fn check_drain_and_resume(browser: &Browser, dockerd: &Dockerd) {
     browser.open("/guests?q=state:running");
-    browser.shows("[role=status]", "1 of 122");
+    browser.wait_for_text("[role=status]", "1 of 122");
     browser.open("/nodes/pve-2");
-    browser.shows("#branches", "job-000");
+    browser.wait_for_text("#branches", "job-000");
     browser.click("#drain");
-    browser.shows("#plan", "web docker");
-    looks_right(browser, "drain");
+    browser.wait_for_text("#plan", "web docker");
+    check_page(browser, "drain");
     browser.fill("#reason", "new disks\n");
-    browser.shows("#maintenance", "In maintenance: pve-2. Its guests are stopped.");
-    looks_right(browser, "node-in-maintenance");
+    browser.wait_for_text("#maintenance", "In maintenance: pve-2. Its guests are stopped.");
+    check_page(browser, "node-in-maintenance");
     browser.click("#resume");
     browser.click("#plan button");
     until(

@@ -4,41 +4,41 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use peerage_tests::netlab::Trouble;
-use peerage_tests::patience::{LATER, eventually};
-use peerage_tests::{Agent, Fleet, Lab, Layout, Verdicts};
+use peerage_tests::netlab::NetworkFault;
+use peerage_tests::wait::{LATER, eventually};
+use peerage_tests::{Agent, Fleet, Lab, Layout, StateReports};
 use serde_json::{Value, json};
 
 /// How long a broken path is observed. Covers dozens of probes between each pair of nodes.
-const LASTS: Duration = Duration::from_secs(20);
+const OBSERVATION_TIME: Duration = Duration::from_secs(20);
 
 /// Maximum latency of a relayed write, well below the anti-entropy interval.
-const PROMPTLY: Duration = Duration::from_secs(2);
+const RELAY_LATENCY_MAX: Duration = Duration::from_secs(2);
 
 #[test]
-fn two_nodes_apart_are_reached_through_a_third() {
-    goes_round(3, Trouble::Apart(0, 1), &[(0, 1), (1, 0)]);
+fn disconnected_pair_is_relayed() {
+    assert_relayed(3, NetworkFault::PairCut(0, 1), &[(0, 1), (1, 0)]);
 }
 
 #[test]
-fn two_of_five_nodes_apart_are_reached_through_another() {
-    goes_round(5, Trouble::Apart(0, 4), &[(0, 4), (4, 0)]);
+fn disconnected_pair_of_five_is_relayed() {
+    assert_relayed(5, NetworkFault::PairCut(0, 4), &[(0, 4), (4, 0)]);
 }
 
 /// A connection needs packets in both directions, so the path is broken for both ends.
 #[test]
-fn a_path_that_carries_one_way_only_is_gone_round_both_ways() {
-    goes_round(3, Trouble::OneWay { from: 0, to: 1 }, &[(0, 1), (1, 0)]);
+fn one_way_path_is_relayed_in_both_directions() {
+    assert_relayed(3, NetworkFault::OneWay { from: 0, to: 1 }, &[(0, 1), (1, 0)]);
 }
 
 /// Injects a network fault and asserts that the given pairs use a relay until it is healed.
 #[track_caller]
-fn goes_round(nodes: usize, trouble: Trouble, pair: &[(usize, usize)]) {
-    let Some(mut lab) = Lab::built(Layout::of(nodes)) else { return };
-    let fleet = Fleet::found_in(&lab);
-    let mut verdicts = Verdicts::from_now(&fleet);
+fn assert_relayed(nodes: usize, fault: NetworkFault, pair: &[(usize, usize)]) {
+    let Some(mut lab) = Lab::build_or_skip(Layout::of(nodes)) else { return };
+    let fleet = Fleet::create_in(&lab);
+    let mut verdicts = StateReports::from_now(&fleet);
 
-    lab.trouble(trouble);
+    lab.inject(fault);
 
     let name = |at: usize| fleet[at].name().to_owned();
     for &(from, to) in pair {
@@ -52,25 +52,25 @@ fn goes_round(nodes: usize, trouble: Trouble, pair: &[(usize, usize)]) {
                 Err(member)
             }
         });
-        let said = member["message"].as_str().unwrap_or_default();
-        assert!(said.contains("direct path is broken"), "{member}");
+        let message = member["message"].as_str().unwrap_or_default();
+        assert!(message.contains("direct path is broken"), "{member}");
     }
     let broken = Instant::now();
     for round in 0.. {
         for &(from, to) in pair {
             let path = format!("round/{round}/{from}");
             fleet[from].set(&path, json!({ "round": round }));
-            eventually(&format!("{} reads {path}", name(to)), PROMPTLY, || {
+            eventually(&format!("{} reads {path}", name(to)), RELAY_LATENCY_MAX, || {
                 let found = fleet[to].fields(&path);
                 if found["round"] == round { Ok(()) } else { Err(found) }
             });
         }
         thread::sleep(Duration::from_secs(1));
-        if broken.elapsed() > LASTS {
+        if broken.elapsed() > OBSERVATION_TIME {
             break;
         }
     }
-    verdicts.nobody_is_down(&fleet);
+    verdicts.assert_none_down(&fleet);
 
     lab.heal();
 
@@ -81,8 +81,8 @@ fn goes_round(nodes: usize, trouble: Trouble, pair: &[(usize, usize)]) {
             if member["path"] == "direct" { Ok(()) } else { Err(member) }
         });
     }
-    verdicts.nobody_is_down(&fleet);
-    fleet.converged();
+    verdicts.assert_none_down(&fleet);
+    fleet.wait_converged();
 }
 
 /// Returns the agent's member list entry for `name`.

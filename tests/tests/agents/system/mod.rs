@@ -3,13 +3,13 @@
 mod broken_paths;
 mod browser;
 mod certs;
+mod compromised_node;
 mod detection;
+mod dns_names;
 mod host_users;
 mod hosts;
 mod hosts_in_namespaces;
-mod narrow_paths;
-mod owned;
+mod mtu_black_holes;
 mod partitions;
-mod told_by_name;
 mod two_networks;
 mod versions;

@@ -4,64 +4,68 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use peerage_tests::netlab::Families;
-use peerage_tests::patience::{LATER, eventually};
-use peerage_tests::{Agent, Fleet, Lab, Layout, Verdicts};
+use peerage_tests::wait::{LATER, eventually};
+use peerage_tests::{Agent, Fleet, Lab, Layout, StateReports};
 use serde_json::{Value, json};
 
 /// Maximum latency of a write after its preferred link is cut.
-const MOVES_WITHIN: Duration = Duration::from_secs(15);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[test]
-fn traffic_moves_to_the_second_network_when_the_first_dies_and_back() {
-    let Some(lab) = Lab::built(Layout::of(3).networks(2).families(Families::V4)) else { return };
-    let fleet = Fleet::found_of((0..3).map(|host| advertised(&lab, host)).collect());
+fn traffic_fails_over_to_second_network_and_back() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(3).networks(2).families(Families::V4)) else {
+        return;
+    };
+    let fleet = Fleet::create_from((0..3).map(|host| multihomed_agent(&lab, host)).collect());
     let [first, second] = lab.addresses(1)[..] else { panic!("two networks, two addresses") };
-    all_reach(&fleet, "pve-2", first, LATER);
-    let mut verdicts = Verdicts::from_now(&fleet);
+    wait_for_link(&fleet, "pve-2", first, LATER);
+    let mut verdicts = StateReports::from_now(&fleet);
 
     let cut = Instant::now();
     lab.cut_link(1, 0);
     fleet[0].set("after/cut", json!({"x": 1}));
-    arrives(&fleet[1], "after/cut", MOVES_WITHIN);
+    wait_for_document(&fleet[1], "after/cut", FAILOVER_TIMEOUT);
     eprintln!("a write arrived {:?} after its link was cut", cut.elapsed());
-    all_reach(&fleet, "pve-2", second, LATER);
+    wait_for_link(&fleet, "pve-2", second, LATER);
     eprintln!("all moved to the second network after {:?}", cut.elapsed());
-    verdicts.nobody_is_down(&fleet);
+    verdicts.assert_none_down(&fleet);
 
     let restored = Instant::now();
     lab.restore_link(1, 0);
 
-    all_reach(&fleet, "pve-2", first, LATER);
+    wait_for_link(&fleet, "pve-2", first, LATER);
     eprintln!("all moved back after {:?}", restored.elapsed());
     fleet[0].set("after/return", json!({"x": 1}));
-    arrives(&fleet[1], "after/return", MOVES_WITHIN);
-    verdicts.nobody_is_down(&fleet);
+    wait_for_document(&fleet[1], "after/return", FAILOVER_TIMEOUT);
+    verdicts.assert_none_down(&fleet);
 }
 
 #[test]
-fn a_whole_network_dies_and_nobody_is_called_down() {
-    let Some(lab) = Lab::built(Layout::of(4).networks(2).families(Families::V4)) else { return };
-    let fleet = Fleet::found_of((0..4).map(|host| advertised(&lab, host)).collect());
+fn network_outage_causes_no_false_positive() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(4).networks(2).families(Families::V4)) else {
+        return;
+    };
+    let fleet = Fleet::create_from((0..4).map(|host| multihomed_agent(&lab, host)).collect());
     for agent in fleet.iter() {
         let host = host_of(agent);
-        all_reach(&fleet, agent.name(), lab.addresses(host)[0], LATER);
+        wait_for_link(&fleet, agent.name(), lab.addresses(host)[0], LATER);
     }
-    let mut verdicts = Verdicts::from_now(&fleet);
+    let mut verdicts = StateReports::from_now(&fleet);
 
     (0..4).for_each(|host| lab.cut_link(host, 0));
 
     for agent in fleet.iter() {
-        all_reach(&fleet, agent.name(), lab.addresses(host_of(agent))[1], LATER);
+        wait_for_link(&fleet, agent.name(), lab.addresses(host_of(agent))[1], LATER);
     }
     fleet[3].set("after/cut", json!({"x": 1}));
-    fleet.all_read("after/cut", &json!({"x": 1}));
-    verdicts.nobody_is_down(&fleet);
+    fleet.wait_for_fields("after/cut", &json!({"x": 1}));
+    verdicts.assert_none_down(&fleet);
 }
 
 #[test]
-fn a_node_whose_address_changes_while_it_runs_is_found_again() {
-    let Some(mut lab) = Lab::built(Layout::of(4)) else { return };
-    let fleet = Fleet::found_in(&lab);
+fn running_node_is_reached_after_renumbering() {
+    let Some(mut lab) = Lab::build_or_skip(Layout::of(4)) else { return };
+    let fleet = Fleet::create_in(&lab);
 
     lab.renumber(2, 200);
 
@@ -75,32 +79,32 @@ fn a_node_whose_address_changes_while_it_runs_is_found_again() {
         });
     }
     fleet[2].set("after/move", json!({"x": 1}));
-    fleet.all_read("after/move", &json!({"x": 1}));
-    fleet.all_see_all();
+    fleet.wait_for_fields("after/move", &json!({"x": 1}));
+    fleet.wait_all_alive();
 }
 
 #[test]
-fn a_node_that_comes_back_with_another_address_is_found() {
-    let Some(mut lab) = Lab::built(Layout::of(4)) else { return };
-    let mut fleet = Fleet::found_in(&lab);
+fn restarted_node_is_reached_at_new_address() {
+    let Some(mut lab) = Lab::build_or_skip(Layout::of(4)) else { return };
+    let mut fleet = Fleet::create_in(&lab);
     fleet.kill(&[2]);
     let mut away = fleet.take(2);
-    fleet.all_see("pve-3", &["down"], LATER);
+    fleet.wait_for_state("pve-3", &["down"], LATER);
     lab.renumber(2, 200);
 
     away.restart();
 
     fleet.push(away);
-    fleet.all_see_all();
-    all_reach_one_of(&fleet, "pve-3", &lab.addresses(2), LATER);
+    fleet.wait_all_alive();
+    wait_for_any_link(&fleet, "pve-3", &lab.addresses(2), LATER);
 }
 
 /// Each renumbered node still knows the addresses of the two unchanged nodes, although they do not
 /// know its new one.
 #[test]
-fn a_node_and_half_of_its_peers_come_back_with_other_addresses() {
-    let Some(mut lab) = Lab::built(Layout::of(4)) else { return };
-    let mut fleet = Fleet::found_in(&lab);
+fn cluster_recovers_when_half_is_renumbered() {
+    let Some(mut lab) = Lab::build_or_skip(Layout::of(4)) else { return };
+    let mut fleet = Fleet::create_in(&lab);
     fleet.kill(&[1, 2]);
     lab.renumber(1, 201);
     lab.renumber(2, 202);
@@ -108,45 +112,45 @@ fn a_node_and_half_of_its_peers_come_back_with_other_addresses() {
     fleet[1].restart();
     fleet[2].restart();
 
-    fleet.all_see_all();
+    fleet.wait_all_alive();
     fleet[1].set("after/move", json!({"x": 1}));
-    fleet.all_read("after/move", &json!({"x": 1}));
+    fleet.wait_for_fields("after/move", &json!({"x": 1}));
 }
 
 #[test]
-fn a_fleet_with_ipv6_alone_is_as_any_other() {
-    let Some(lab) = Lab::built(Layout::of(4).families(Families::V6)) else { return };
-    let mut fleet = Fleet::found_in(&lab);
+fn ipv6_only_cluster_works() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(4).families(Families::V6)) else { return };
+    let mut fleet = Fleet::create_in(&lab);
     fleet[1].set("docs/one", json!({"x": 1}));
-    fleet.all_read("docs/one", &json!({"x": 1}));
+    fleet.wait_for_fields("docs/one", &json!({"x": 1}));
     for address in fleet[0].members().iter().flat_map(|m| m["addresses"].as_array()).flatten() {
         assert!(address.as_str().is_some_and(|text| text.starts_with('[')), "{address}");
     }
     fleet.kill(&[3]);
     let mut gone = fleet.take(3);
-    fleet.all_see("pve-4", &["down"], LATER);
+    fleet.wait_for_state("pve-4", &["down"], LATER);
     gone.restart();
     fleet.push(gone);
-    fleet.all_see_all();
+    fleet.wait_all_alive();
 }
 
 #[test]
-fn a_node_without_ipv4_is_reached_by_those_that_have_both() {
-    let Some(lab) = Lab::built(Layout::of(4)) else { return };
+fn dual_stack_nodes_reach_ipv6_only_node() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(4)) else { return };
     lab.host(3)
         .ip("addr flush dev eth0 scope global\naddr add fd77::99/64 dev eth0 nodad\n")
         .unwrap();
-    let fleet = Fleet::found_in(&lab);
+    let fleet = Fleet::create_in(&lab);
     fleet[3].set("docs/one", json!({"x": 1}));
-    fleet.all_read("docs/one", &json!({"x": 1}));
-    all_reach_one_of(&fleet, "pve-4", &["fd77::99".parse().unwrap()], LATER);
+    fleet.wait_for_fields("docs/one", &json!({"x": 1}));
+    wait_for_any_link(&fleet, "pve-4", &["fd77::99".parse().unwrap()], LATER);
 }
 
 /// Hypervisors often have identical bridge addresses. The error must say that the address is the
 /// joiner's own, instead of naming the joiner as an unexpected remote node.
 #[test]
-fn an_address_that_the_joiner_has_itself_is_said_to_be_its_own() {
-    let Some(lab) = Lab::built(Layout::of(2).families(Families::V4)) else { return };
+fn join_error_identifies_own_address() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(2).families(Families::V4)) else { return };
     for host in 0..2 {
         let bridge =
             "link add lan1 type bridge\nlink set lan1 up\naddr add 10.10.1.1/24 dev lan1\n";
@@ -159,9 +163,9 @@ fn an_address_that_the_joiner_has_itself_is_said_to_be_its_own() {
     founder.create("north");
     let token = founder.invite(json!({}));
 
-    let refused = joiner.cli(&["join", &token, "--yes"]).exits(1);
+    let refused = joiner.cli(&["join", &token, "--yes"]).assert_exit(1);
 
-    refused.says(&["10.10.1.1:4747", "that address is this very host's"]);
+    refused.assert_stderr(&["10.10.1.1:4747", "that address is this very host's"]);
     let me = joiner.status()["node"]["id"].as_str().unwrap()[..8].to_owned();
     assert!(!refused.stderr.contains(&me), "{}", refused.stderr);
 }
@@ -169,8 +173,8 @@ fn an_address_that_the_joiner_has_itself_is_said_to_be_its_own() {
 /// QUIC needs an MTU of 1,228 bytes. With a smaller one ping still works, so the error must report
 /// the MTU known to the kernel instead of a silent seed.
 #[test]
-fn a_path_that_takes_no_packets_of_quic_is_said_to_be_too_narrow() {
-    let Some(lab) = Lab::built(Layout::of(2).families(Families::V4)) else { return };
+fn join_error_reports_small_mtu() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(2).families(Families::V4)) else { return };
     lab.host(1).ip("link set eth0 mtu 1227\n").unwrap();
     let [mut founder, mut joiner] = [lab.agent(0), lab.agent(1)];
     founder.restart();
@@ -178,14 +182,18 @@ fn a_path_that_takes_no_packets_of_quic_is_said_to_be_too_narrow() {
     founder.create("north");
     let token = founder.invite(json!({}));
 
-    joiner.cli(&["join", &token, "--yes"]).exits(1).says(&["1227 bytes", "1228", "MTU"]);
+    joiner.cli(&["join", &token, "--yes"]).assert_exit(1).assert_stderr(&[
+        "1227 bytes",
+        "1228",
+        "MTU",
+    ]);
 
     lab.host(1).ip("link set eth0 mtu 1228\n").unwrap();
     joiner.join(&token).expect("that is just enough");
 }
 
 /// Returns an agent that advertises its addresses in the order of the lab's networks.
-fn advertised(lab: &Lab, host: usize) -> Agent {
+fn multihomed_agent(lab: &Lab, host: usize) -> Agent {
     let addresses = lab.addresses(host).iter().map(ToString::to_string).collect::<Vec<_>>();
     let flags = addresses.iter().flat_map(|address| ["--advertise", address]).collect::<Vec<_>>();
     lab.agent(host).args(&flags)
@@ -193,12 +201,12 @@ fn advertised(lab: &Lab, host: usize) -> Agent {
 
 /// Waits until every other agent is directly connected to the member at `address`.
 #[track_caller]
-fn all_reach(fleet: &[Agent], name: &str, address: IpAddr, bound: Duration) {
-    all_reach_one_of(fleet, name, &[address], bound);
+fn wait_for_link(fleet: &[Agent], name: &str, address: IpAddr, bound: Duration) {
+    wait_for_any_link(fleet, name, &[address], bound);
 }
 
 #[track_caller]
-fn all_reach_one_of(fleet: &[Agent], name: &str, addresses: &[IpAddr], bound: Duration) {
+fn wait_for_any_link(fleet: &[Agent], name: &str, addresses: &[IpAddr], bound: Duration) {
     for agent in fleet.iter().filter(|agent| agent.name() != name) {
         let what = format!("{} reaches {name} at {addresses:?}", agent.name());
         eventually(&what, bound, || {
@@ -210,7 +218,7 @@ fn all_reach_one_of(fleet: &[Agent], name: &str, addresses: &[IpAddr], bound: Du
 }
 
 #[track_caller]
-fn arrives(agent: &Agent, path: &str, bound: Duration) {
+fn wait_for_document(agent: &Agent, path: &str, bound: Duration) {
     eventually(&format!("{} reads {path}", agent.name()), bound, || match agent.fields(path) {
         Value::Null => Err("nothing there"),
         _ => Ok(()),

@@ -2,9 +2,9 @@
 
 mod years;
 
-use super::{SEEDS, run_worlds};
+use super::{SEEDS, run_seeds};
 
 #[test]
-fn every_promise_is_kept_in_a_thousand_worlds() {
-    run_worlds(SEEDS..1000);
+fn invariants_hold_for_1000_seeds() {
+    run_seeds(SEEDS..1000);
 }

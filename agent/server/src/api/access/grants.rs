@@ -9,48 +9,51 @@ use peerage_model::access::{
 };
 use peerage_types::id::GrantId;
 
-use super::writing::{Sight, bounded, ends_ms, nobody, write};
-use crate::api::failure::unresolved;
-use crate::api::settings::lasting;
-use crate::api::{Agent, Answer, List, Serve};
+use super::write::{AccessTxContext, check_length, expiry_ms, not_found, write};
+use crate::api::failure::resolve_error;
+use crate::api::settings::parse_trial_duration;
+use crate::api::{Agent, ApiResult, List, Serve};
 
 /// Prefix of the IDs of default grants.
-const DEFAULT: &str = "default:";
+const DEFAULT_ID_PREFIX: &str = "default:";
 
 impl Serve<ListGrants> for Agent {
-    async fn serve(&self, _: &Caller, _: ListGrants) -> Answer<List<api::Grant>> {
+    async fn serve(&self, _: &Caller, _: ListGrants) -> ApiResult<List<api::Grant>> {
         let policy = self.sign_in.rights().policy();
-        let mut grants: Vec<_> =
-            policy.access.defaults_of(policy.me).map(|grant| shown(grant, &policy)).collect();
-        grants.extend(policy.access.grants().map(|grant| shown(grant, &policy)));
-        Ok(List::made(grants))
+        let mut grants: Vec<_> = policy
+            .access
+            .defaults_of(policy.me)
+            .map(|grant| grant_to_api(grant, &policy))
+            .collect();
+        grants.extend(policy.access.grants().map(|grant| grant_to_api(grant, &policy)));
+        Ok(List::from_vec(grants))
     }
 }
 
-fn shown(grant: &Grant, policy: &Policy) -> api::Grant {
+fn grant_to_api(grant: &Grant, policy: &Policy) -> api::Grant {
     let Policy { access, roster, now_ms, .. } = policy;
     let id = match (grant.id, grant.to) {
         (Some(id), _) => id.to_string(),
-        (None, Grantee::Local(rank, _)) => format!("{DEFAULT}{}", rank.word()),
-        (None, _) => DEFAULT.to_owned(),
+        (None, Grantee::Local(rank, _)) => format!("{DEFAULT_ID_PREFIX}{}", rank.as_str()),
+        (None, _) => DEFAULT_ID_PREFIX.to_owned(),
     };
     api::Grant {
         id,
         to: access.name_of_grantee(&grant.to, |node| roster.name_of(node)),
         role: access.name_of_role(&grant.role),
-        path: access.name_of_place(&grant.place, roster),
+        path: access.format_resource_path(&grant.place, roster),
         propagate: grant.propagate,
         forbid: grant.forbid,
         until: grant.until_ms.map(rfc3339),
         expired: grant.is_over_at(*now_ms),
-        rests_until: grant.rests_until_ms.filter(|_| grant.rests_at(*now_ms)).map(rfc3339),
+        rests_until: grant.rests_until_ms.filter(|_| grant.is_suspended_at(*now_ms)).map(rfc3339),
         reason: grant.reason.clone(),
         by: grant.who.clone(),
     }
 }
 
 /// Parses a grantee such as `user:NAME` or `local:root@NODE`.
-fn grantee(text: &str, access: &Access, roster: &Roster) -> Answer<Grantee> {
+fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Grantee> {
     let wrong = || {
         let message =
             format!("{:?} is not a valid grantee", text.chars().take(80).collect::<String>());
@@ -64,21 +67,23 @@ fn grantee(text: &str, access: &Access, roster: &Roster) -> Answer<Grantee> {
         "user" => access
             .account_named(name)
             .map(|a| Grantee::User(a.id))
-            .ok_or_else(|| nobody(kind, name)),
-        "group" => {
-            access.group_named(name).map(|g| Grantee::Group(g.id)).ok_or_else(|| nobody(kind, name))
-        }
-        "token" => {
-            access.token_named(name).map(|t| Grantee::Token(t.id)).ok_or_else(|| nobody(kind, name))
-        }
+            .ok_or_else(|| not_found(kind, name)),
+        "group" => access
+            .group_named(name)
+            .map(|g| Grantee::Group(g.id))
+            .ok_or_else(|| not_found(kind, name)),
+        "token" => access
+            .token_named(name)
+            .map(|t| Grantee::Token(t.id))
+            .ok_or_else(|| not_found(kind, name)),
         "local" => {
             let (rank, node) = match name.split_once('@') {
                 Some((rank, node)) => {
-                    (rank, Some(roster.resolve(node).map_err(|e| unresolved(&e))?.id))
+                    (rank, Some(roster.resolve(node).map_err(|e| resolve_error(&e))?.id))
                 }
                 None => (name, None),
             };
-            let rank = Rank::ALL.into_iter().find(|one| one.word() == rank).ok_or_else(wrong)?;
+            let rank = Rank::ALL.into_iter().find(|one| one.as_str() == rank).ok_or_else(wrong)?;
             Ok(Grantee::Local(rank, node))
         }
         _ => Err(wrong()),
@@ -86,33 +91,33 @@ fn grantee(text: &str, access: &Access, roster: &Roster) -> Answer<Grantee> {
 }
 
 impl Serve<AddGrant> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddGrant) -> Answer<api::Grant> {
-        bounded("the reason", request.reason.as_deref(), REASON_CHARS_MAX)?;
+    async fn serve(&self, caller: &Caller, request: AddGrant) -> ApiResult<api::Grant> {
+        check_length("the reason", request.reason.as_deref(), REASON_CHARS_MAX)?;
         if request.until.is_some_and(|span| span.duration().is_zero()) {
             let message = "this grant would end as it begins";
             return Err(ApiError::new(ErrorCode::BadRequest, message)
                 .hint("give a longer time, or none for a grant without an end"));
         }
         let id = GrantId(rand::random());
-        let decide = move |sight: &Sight<'_>, request| {
+        let decide = move |sight: &AccessTxContext<'_>, request| {
             let AddGrant { to, role, path, propagate, until, reason, forbid } = request;
             let (access, roster) = (sight.access, &sight.policy.roster);
             let place = access
-                .place(&path, roster)
+                .parse_resource_path(&path, roster)
                 .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
-            let role = access.role_named(&role).ok_or_else(|| nobody("role", &role))?;
+            let role = access.role_named(&role).ok_or_else(|| not_found("role", &role))?;
             let grant = Grant {
                 id: Some(id),
                 propagate,
                 forbid,
-                until_ms: until.and_then(|span| ends_ms(span, sight.touch.at_ms)),
+                until_ms: until.and_then(|span| expiry_ms(span, sight.touch.at_ms)),
                 reason: reason.filter(|reason| !reason.is_empty()),
-                ..Grant::new(grantee(&to, access, roster)?, role, place)
+                ..Grant::new(parse_grantee(&to, access, roster)?, role, place)
             };
             let is_same = |other: &&Grant| {
                 let parts =
                     |grant: &Grant| (grant.to, grant.propagate, grant.forbid, grant.until_ms);
-                !other.rests_at(sight.touch.at_ms)
+                !other.is_suspended_at(sight.touch.at_ms)
                     && parts(other) == parts(&grant)
                     && (&other.role, &other.place) == (&grant.role, &grant.place)
             };
@@ -122,27 +127,29 @@ impl Serve<AddGrant> for Agent {
                     ApiError::new(ErrorCode::Refused, message).hint("nothing is to be done")
                 );
             }
-            Ok(((), vec![(Subject::Grant(id).path(), grant.making(sight.touch))]))
+            Ok(((), vec![(Subject::Grant(id).path(), grant.create_edit(sight.touch))]))
         };
         let ((), policy) = write(self, caller, request, decide).await?;
         let grant = policy.access.grant_named(&id.to_string());
-        grant.map(|grant| shown(grant, &policy)).ok_or_else(|| nobody("grant", &id.short()))
+        grant
+            .map(|grant| grant_to_api(grant, &policy))
+            .ok_or_else(|| not_found("grant", &id.short()))
     }
 }
 
 impl Serve<RemoveGrant> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemoveGrant) -> Answer<api::Grant> {
-        let lasts = request.try_for.map(lasting).transpose()?;
-        let decide = move |sight: &Sight<'_>, request: RemoveGrant| {
+    async fn serve(&self, caller: &Caller, request: RemoveGrant) -> ApiResult<api::Grant> {
+        let lasts = request.try_for.map(parse_trial_duration).transpose()?;
+        let decide = move |sight: &AccessTxContext<'_>, request: RemoveGrant| {
             let (touch, policy) = (sight.touch, sight.policy);
             let until_ms = lasts.map(|lasts| touch.at_ms + lasts.as_millis() as u64);
             let ending = match until_ms {
-                Some(until_ms) => Grant::resting(touch, until_ms),
-                None => Grant::ending(touch),
+                Some(until_ms) => Grant::suspend_edit(touch, until_ms),
+                None => Grant::revoke_edit(touch),
             };
             // A default grant lapses as soon as an explicit grant replaces it, so write a
             // replacement that has already ended.
-            if let Some(rank) = request.id.strip_prefix(DEFAULT) {
+            if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
                 if until_ms.is_some() {
                     let message = "what holds by default cannot be ended for a trial";
                     return Err(ApiError::new(ErrorCode::BadRequest, message).hint(
@@ -151,19 +158,21 @@ impl Serve<RemoveGrant> for Agent {
                     ));
                 }
                 let mut defaults = sight.access.defaults_of(policy.me);
-                let is_it = |grant: &&Grant| matches!(grant.to, Grantee::Local(one, _) if one.word() == rank);
-                let default = defaults.find(is_it).ok_or_else(|| nobody("grant", &request.id))?;
-                let mut edit = default.making(touch);
+                let is_it = |grant: &&Grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank);
+                let default =
+                    defaults.find(is_it).ok_or_else(|| not_found("grant", &request.id))?;
+                let mut edit = default.create_edit(touch);
                 edit.set.extend(ending.set);
                 let path = Subject::Grant(GrantId(rand::random())).path();
-                return Ok((shown(default, policy), vec![(path, edit)]));
+                return Ok((grant_to_api(default, policy), vec![(path, edit)]));
             }
             let grant = sight.access.grant_named(&request.id);
-            let grant = grant.ok_or_else(|| nobody("grant", &request.id))?;
+            let grant = grant.ok_or_else(|| not_found("grant", &request.id))?;
             let path = grant.id.map(|id| Subject::Grant(id).path());
-            let path = path.ok_or_else(|| nobody("grant", &request.id))?;
-            let told = api::Grant { rests_until: until_ms.map(rfc3339), ..shown(grant, policy) };
-            Ok((told, vec![(path, ending)]))
+            let path = path.ok_or_else(|| not_found("grant", &request.id))?;
+            let removed =
+                api::Grant { rests_until: until_ms.map(rfc3339), ..grant_to_api(grant, policy) };
+            Ok((removed, vec![(path, ending)]))
         };
         Ok(write(self, caller, request, decide).await?.0)
     }

@@ -1,10 +1,10 @@
 //! Handlers for users, groups, roles, grants, tokens and sessions. The access model is in
 //! `peerage_model::access`.
 
-mod codes;
 mod grants;
 mod groups;
 mod sessions;
 mod tokens;
+mod totp;
 mod users;
-mod writing;
+mod write;

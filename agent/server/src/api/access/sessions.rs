@@ -3,62 +3,68 @@
 use std::collections::BTreeSet;
 
 use peerage_api::access::{
-    self as api, EndSession, GetSelf, Held, LinkMade, ListSessions, MakeLink, Myself,
+    self as api, CallerInfo, EndSession, GetSelf, HeldPrivilege, LinkMade, ListSessions, MakeLink,
 };
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Bearer, Caller, LASTS_MAX, Resource, Subject, Verb, decide, holds_everywhere,
+    Bearer, Caller, Resource, SESSION_LIFETIME_MAX, Subject, Verb, decide, is_allowed_everywhere,
 };
-use peerage_services::access::Seen;
+use peerage_services::access::SessionRecord;
 use peerage_types::address::Address;
 use peerage_types::id::{SessionId, UserId};
 use tracing::warn;
 
-use super::users::{changing, codes_left, signed_out};
-use super::writing::{Sight, nobody, write, write_unjudged};
+use super::users::{recovery_codes_left, sign_out_update, user_edit};
+use super::write::{AccessTxContext, not_found, write, write_unchecked};
 use crate::api::members::host_in_url;
-use crate::api::{Agent, Answer, List, Serve, WebStanding};
+use crate::api::{Agent, ApiResult, List, Serve, WebStatus};
 
 impl Serve<GetSelf> for Agent {
-    async fn serve(&self, caller: &Caller, _: GetSelf) -> Answer<Myself> {
+    async fn serve(&self, caller: &Caller, _: GetSelf) -> ApiResult<CallerInfo> {
         let policy = self.sign_in.rights().policy();
         let held = |verb: Verb| {
-            let everywhere = holds_everywhere(&policy, caller, verb);
+            let everywhere = is_allowed_everywhere(&policy, caller, verb);
             let on = if everywhere { Resource::Root } else { Resource::Anywhere };
             let decision = decide(&policy, caller, verb.on(on));
             let reason = decision.allows().then(|| decision.reason(&policy))?;
-            Some(Held { right: verb.to_string(), everywhere, reason })
+            Some(HeldPrivilege { right: verb.to_string(), everywhere, reason })
         };
-        Ok(Myself {
+        Ok(CallerInfo {
             name: caller.to_string(),
             via: caller.actor().via,
             user: caller.user().is_some(),
-            codes: caller.user().and_then(|user| codes_left(policy.access.account(&user.id)?)),
+            codes: caller
+                .user()
+                .and_then(|user| recovery_codes_left(policy.access.account(&user.id)?)),
             rights: Verb::ALL.into_iter().filter_map(held).collect(),
         })
     }
 }
 
 impl Serve<MakeLink> for Agent {
-    async fn serve(&self, caller: &Caller, _: MakeLink) -> Answer<LinkMade> {
+    async fn serve(&self, caller: &Caller, _: MakeLink) -> ApiResult<LinkMade> {
         let not_served = |why: &str| {
-            ApiError::new(ErrorCode::Refused, format!("this agent does not serve the web UI: {why}"))
+            ApiError::new(
+                ErrorCode::Refused,
+                format!("this agent does not serve the web UI: {why}"),
+            )
         };
         let address = match &self.web {
-            WebStanding::Serving { address, certificate } => {
+            WebStatus::Serving { address, certificate } => {
                 certificate.current().await.map_err(|error| {
-                    not_served(&error.to_string())
-                        .hint("fix the files that web_certificate and web_key point to, and try again")
+                    not_served(&error.to_string()).hint(
+                        "fix the files that web_certificate and web_key point to, and try again",
+                    )
                 })?;
                 *address
             }
-            WebStanding::Off => {
+            WebStatus::Off => {
                 return Err(not_served("`web` is off in its configuration")
                     .hint("take `web = \"off\"` away, and restart the agent"));
             }
-            WebStanding::Failed(why) => {
+            WebStatus::Failed(why) => {
                 return Err(not_served(why)
                     .hint("set `web` to another ADDRESS:PORT, and restart the agent"));
             }
@@ -85,25 +91,25 @@ impl Serve<MakeLink> for Agent {
 }
 
 /// The user whose sessions are selected.
-enum Whose {
+enum SessionOwner {
     /// A cluster user.
     User(UserId),
     /// A Unix user of this host, by UID.
     Local(u32),
     /// Matches no session: the caller is a Unix user of another host.
-    Nobodys,
+    None,
 }
 
-impl Whose {
+impl SessionOwner {
     fn of(caller: &Caller) -> Self {
         match (caller, caller.user()) {
             (_, Some(user)) => Self::User(user.id),
             (Caller::Process(process), None) => Self::Local(process.uid),
-            _ => Self::Nobodys,
+            _ => Self::None,
         }
     }
 
-    fn has(&self, seen: &Seen) -> bool {
+    fn owns(&self, seen: &SessionRecord) -> bool {
         match (self, &seen.ticket.bearer) {
             (Self::User(wanted), Bearer::User { id, .. }) => wanted == id,
             (Self::Local(wanted), Bearer::Local { uid, .. }) => wanted == uid,
@@ -119,32 +125,32 @@ impl Agent {
         &self,
         caller: &Caller,
         user: Option<&str>,
-    ) -> Answer<(Whose, Vec<api::Session>)> {
+    ) -> ApiResult<(SessionOwner, Vec<api::Session>)> {
         let policy = self.sign_in.rights().policy();
         let wanted = match user {
             Some(name) => {
                 let account = policy.access.account_named(name);
-                Whose::User(account.ok_or_else(|| nobody("user", name))?.id)
+                SessionOwner::User(account.ok_or_else(|| not_found("user", name))?.id)
             }
-            None => Whose::of(caller),
+            None => SessionOwner::of(caller),
         };
         let (node, current) = (self.node.name(), caller.session());
-        let seen = self.sign_in.sessions().into_iter().filter(|seen| wanted.has(seen));
-        let mut sessions: Vec<_> = seen.map(|seen| shown(&seen, &node, current)).collect();
-        if let Whose::User(id) = &wanted {
+        let seen = self.sign_in.sessions().into_iter().filter(|seen| wanted.owns(seen));
+        let mut sessions: Vec<_> = seen.map(|seen| session_to_api(&seen, &node, current)).collect();
+        if let SessionOwner::User(id) = &wanted {
             let path = format!("access/sessions?user={id}");
-            let told = self.listed_by_others(caller, &path, |_| true).await;
-            sessions.extend(told.into_iter().map(|(_, session)| session));
+            let listed = self.list_from_members(caller, &path, |_| true).await;
+            sessions.extend(listed.into_iter().map(|(_, session)| session));
         }
         // RFC 3339 times sort as strings. Keep only the latest use of each session.
         sessions.sort_by(|a, b| b.used.cmp(&a.used));
-        let mut told = BTreeSet::new();
-        sessions.retain(|session| told.insert(session.id.clone()));
+        let mut listed = BTreeSet::new();
+        sessions.retain(|session| listed.insert(session.id.clone()));
         Ok((wanted, sessions))
     }
 }
 
-fn shown(seen: &Seen, node: &str, current: Option<SessionId>) -> api::Session {
+fn session_to_api(seen: &SessionRecord, node: &str, current: Option<SessionId>) -> api::Session {
     let times = seen.ticket.times;
     api::Session {
         id: seen.ticket.session.to_string(),
@@ -160,13 +166,13 @@ fn shown(seen: &Seen, node: &str, current: Option<SessionId>) -> api::Session {
 }
 
 impl Serve<ListSessions> for Agent {
-    async fn serve(&self, caller: &Caller, request: ListSessions) -> Answer<List<api::Session>> {
-        Ok(List::made(self.sessions_of(caller, request.user.as_deref()).await?.1))
+    async fn serve(&self, caller: &Caller, request: ListSessions) -> ApiResult<List<api::Session>> {
+        Ok(List::from_vec(self.sessions_of(caller, request.user.as_deref()).await?.1))
     }
 }
 
 impl Serve<EndSession> for Agent {
-    async fn serve(&self, caller: &Caller, request: EndSession) -> Answer<api::Session> {
+    async fn serve(&self, caller: &Caller, request: EndSession) -> ApiResult<api::Session> {
         let (whose, mut sessions) = self.sessions_of(caller, request.user.as_deref()).await?;
         sessions.retain(|session| request.id.len() >= 8 && session.id.starts_with(&request.id));
         let session = match (sessions.pop(), sessions.pop()) {
@@ -181,26 +187,28 @@ impl Serve<EndSession> for Agent {
         let id = session.id.parse().map_err(|_| {
             ApiError::new(ErrorCode::Internal, format!("{} is no id of a session", session.id))
         })?;
-        if let Whose::User(user) = whose {
+        if let SessionOwner::User(user) = whose {
             // Refer to the user by ID from here on, in case the name is reassigned.
             let named = request.user.map(|_| user.to_string());
             let request = EndSession { user: named, ..request };
-            write(self, caller, request, move |sight, _| Ok(((), vec![ending(sight, user, id)])))
-                .await?;
+            write(self, caller, request, move |sight, _| {
+                Ok(((), vec![end_session_edit(sight, user, id)]))
+            })
+            .await?;
         }
-        self.sign_in.end(id);
+        self.sign_in.end_session(id);
         Ok(session)
     }
 }
 
 /// Returns the edit that ends a session on all nodes.
-fn ending(sight: &Sight<'_>, user: UserId, session: SessionId) -> (Path, Edit) {
+fn end_session_edit(sight: &AccessTxContext<'_>, user: UserId, session: SessionId) -> (Path, Edit) {
     // The session expires by this time at the latest.
-    let ends_ms = sight.touch.at_ms.saturating_add(LASTS_MAX.as_millis() as u64);
-    match sight.access.ending(session, ends_ms, sight.touch.at_ms) {
+    let ends_ms = sight.touch.at_ms.saturating_add(SESSION_LIFETIME_MAX.as_millis() as u64);
+    match sight.access.revoke_session_edit(session, ends_ms, sight.touch.at_ms) {
         Some(edit) => (Subject::Ended.path(), edit),
         // The list of ended sessions is full, so end all sessions of the user instead.
-        None => changing(sight, user, &signed_out()),
+        None => user_edit(sight, user, &sign_out_update()),
     }
 }
 
@@ -209,11 +217,13 @@ impl Agent {
     /// replicated now, this node still rejects the session.
     pub async fn sign_out(&self, caller: &Caller) {
         let Some(session) = caller.session() else { return };
-        self.sign_in.end(session);
+        self.sign_in.end_session(session);
         // The session of a Unix user is valid only on this node.
-        let Whose::User(user) = Whose::of(caller) else { return };
-        let end = move |sight: &Sight<'_>| Ok(((), vec![ending(sight, user, session)]));
-        if let Err(error) = write_unjudged(self, caller, end).await {
+        let SessionOwner::User(user) = SessionOwner::of(caller) else { return };
+        let end = move |sight: &AccessTxContext<'_>| {
+            Ok(((), vec![end_session_edit(sight, user, session)]))
+        };
+        if let Err(error) = write_unchecked(self, caller, end).await {
             warn!(%error, "only this node knows that a session was ended");
         }
     }

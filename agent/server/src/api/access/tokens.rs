@@ -7,23 +7,23 @@ use peerage_host::clock::rfc3339;
 use peerage_model::access::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
 use peerage_types::id::TokenId;
 
-use super::writing::{Sight, ends_ms, free_name, meant, nobody, write};
-use crate::api::{Agent, Answer, List, Serve};
+use super::write::{AccessTxContext, expiry_ms, find_user, not_found, validate_new_name, write};
+use crate::api::{Agent, ApiResult, List, Serve};
 
 /// Default lifetime of a token, in seconds.
-const LASTS_S: u64 = 90 * 24 * 3600;
+const DEFAULT_TTL_S: u64 = 90 * 24 * 3600;
 
 impl Serve<ListTokens> for Agent {
-    async fn serve(&self, _: &Caller, _: ListTokens) -> Answer<List<api::Token>> {
+    async fn serve(&self, _: &Caller, _: ListTokens) -> ApiResult<List<api::Token>> {
         let policy = self.sign_in.rights().policy();
         let mut tokens: Vec<_> =
-            policy.access.tokens().map(|token| shown(token, &policy)).collect();
+            policy.access.tokens().map(|token| token_to_api(token, &policy)).collect();
         tokens.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(List::made(tokens))
+        Ok(List::from_vec(tokens))
     }
 }
 
-pub(super) fn shown(token: &Token, policy: &Policy) -> api::Token {
+pub(super) fn token_to_api(token: &Token, policy: &Policy) -> api::Token {
     let Policy { access, roster, .. } = policy;
     api::Token {
         name: token.name.shown.clone(),
@@ -38,7 +38,7 @@ pub(super) fn shown(token: &Token, policy: &Policy) -> api::Token {
 }
 
 /// Parses a token scope: `read`, `all`, `secrets` or `ROLE@PATH`.
-fn scope(text: &str, access: &Access, roster: &Roster) -> Answer<Scope> {
+fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope> {
     match text {
         "read" => return Ok(Scope::Read),
         "all" => return Ok(Scope::All),
@@ -53,50 +53,52 @@ fn scope(text: &str, access: &Access, roster: &Roster) -> Answer<Scope> {
     // Split at "@/", because a role name may contain '@'.
     let at = text.find("@/").ok_or_else(|| wrong(format!("{text:?} is no scope")))?;
     let (role, path) = (&text[..at], &text[at + 1..]);
-    let role = access.role_named(role).ok_or_else(|| nobody("role", role))?;
-    let place = access.place(path, roster).map_err(|error| wrong(error.to_string()))?;
+    let role = access.role_named(role).ok_or_else(|| not_found("role", role))?;
+    let place =
+        access.parse_resource_path(path, roster).map_err(|error| wrong(error.to_string()))?;
     Ok(Scope::Role(role, place))
 }
 
 impl Serve<CreateToken> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: CreateToken) -> Answer<CreatedToken> {
+    async fn serve(&self, caller: &Caller, mut request: CreateToken) -> ApiResult<CreatedToken> {
         if request.scopes.len() > SCOPES_MAX {
             let message = format!("a token has {SCOPES_MAX} scopes at most");
             return Err(ApiError::new(ErrorCode::BadRequest, message));
         }
-        self.confirm_own(caller, &mut request.user, request.current.take()).await?;
+        self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let token = ApiToken::new(TokenId(rand::random()), rand::random());
         let (id, text) = (token.id, token.text());
-        let decide = move |sight: &Sight<'_>, request| {
+        let decide = move |sight: &AccessTxContext<'_>, request| {
             let CreateToken { name, user, scopes, ttl, .. } = request;
             let (access, roster) = (sight.access, &sight.policy.roster);
-            let user = meant(access, &user)?.id;
+            let user = find_user(access, &user)?.id;
             let taken = access.tokens().map(|token| token.name.shown.as_str());
-            let name = free_name(&name, "token", taken)?;
+            let name = validate_new_name(&name, "token", taken)?;
             let scopes: Vec<Scope> = match scopes.is_empty() {
                 true => vec![Scope::Read],
-                false => {
-                    scopes.iter().map(|text| scope(text, access, roster)).collect::<Answer<_>>()?
-                }
+                false => scopes
+                    .iter()
+                    .map(|text| parse_scope(text, access, roster))
+                    .collect::<ApiResult<_>>()?,
             };
             let expires_ms =
-                ends_ms(ttl.unwrap_or_else(|| Span::seconds(LASTS_S)), sight.touch.at_ms);
-            let edit = Token::making(&name, user, &token, &scopes, expires_ms, sight.touch);
+                expiry_ms(ttl.unwrap_or_else(|| Span::seconds(DEFAULT_TTL_S)), sight.touch.at_ms);
+            let edit = Token::create_edit(&name, user, &token, &scopes, expires_ms, sight.touch);
             Ok(((), vec![(Subject::Token(id).path(), edit)]))
         };
         let ((), policy) = write(self, caller, request, decide).await?;
-        let made = policy.access.token(&id).ok_or_else(|| nobody("token", &id.short()))?;
-        Ok(CreatedToken { token: text, about: shown(made, &policy) })
+        let made = policy.access.token(&id).ok_or_else(|| not_found("token", &id.short()))?;
+        Ok(CreatedToken { token: text, about: token_to_api(made, &policy) })
     }
 }
 
 impl Serve<RevokeToken> for Agent {
-    async fn serve(&self, caller: &Caller, request: RevokeToken) -> Answer<api::Token> {
-        let decide = |sight: &Sight<'_>, request: RevokeToken| {
+    async fn serve(&self, caller: &Caller, request: RevokeToken) -> ApiResult<api::Token> {
+        let decide = |sight: &AccessTxContext<'_>, request: RevokeToken| {
             let name = &request.token;
-            let token = sight.access.token_named(name).ok_or_else(|| nobody("token", name))?;
-            let edit = Token::revoking(sight.touch);
-            Ok((shown(token, sight.policy), vec![(Subject::Token(token.id).path(), edit)]))
+            let token = sight.access.token_named(name).ok_or_else(|| not_found("token", name))?;
+            let edit = Token::revoke_edit(sight.touch);
+            Ok((token_to_api(token, sight.policy), vec![(Subject::Token(token.id).path(), edit)]))
         };
         Ok(write(self, caller, request, decide).await?.0)
     }

@@ -10,30 +10,30 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Access, Account, COMMENT_CHARS_MAX, Caller, Decision, Policy, Proof, Resource, Subject, Token,
-    User, Verb, Wish, access_name, check_password, decide,
+    Access, Account, AccountUpdate, AuthMethod, COMMENT_CHARS_MAX, Caller, Decision, Policy,
+    Resource, Subject, Token, User, Verb, access_name, check_password, decide,
 };
-use peerage_services::access::NotSignedIn;
+use peerage_services::access::SignInError;
 use peerage_types::id::{NodeId, SessionId, UserId};
 
 use super::tokens;
-use super::writing::{
-    Sight, bad_name, bounded, ends_ms, free_name, groups, groups_to_quit, meant, nobody, removing,
-    write,
+use super::write::{
+    AccessTxContext, bad_name, check_length, expiry_ms, find_user, groups_to_quit, not_found,
+    removal_edits, resolve_groups, validate_new_name, write,
 };
-use crate::api::{Agent, Answer, List, Serve};
+use crate::api::{Agent, ApiResult, List, Serve};
 
 impl Serve<ListUsers> for Agent {
-    async fn serve(&self, _: &Caller, _: ListUsers) -> Answer<List<api::User>> {
+    async fn serve(&self, _: &Caller, _: ListUsers) -> ApiResult<List<api::User>> {
         let policy = self.sign_in.rights().policy();
         let mut users: Vec<_> =
-            policy.access.accounts().map(|account| shown(account, &policy.access)).collect();
+            policy.access.accounts().map(|account| user_to_api(account, &policy.access)).collect();
         users.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(List::made(users))
+        Ok(List::from_vec(users))
     }
 }
 
-fn shown(account: &Account, access: &Access) -> api::User {
+fn user_to_api(account: &Account, access: &Access) -> api::User {
     api::User {
         name: account.name.shown.clone(),
         id: account.id.to_string(),
@@ -43,37 +43,37 @@ fn shown(account: &Account, access: &Access) -> api::User {
         expires: account.expires_ms.map(rfc3339),
         groups: access.names_of_groups(&account.groups),
         password: account.password.is_some(),
-        codes: codes_left(account),
+        codes: recovery_codes_left(account),
     }
 }
 
 /// Returns the number of unused recovery codes, or `None` if the user has no TOTP.
-pub(super) fn codes_left(account: &Account) -> Option<u32> {
+pub(super) fn recovery_codes_left(account: &Account) -> Option<u32> {
     account.codes.as_ref().map(|codes| u32::try_from(codes.recovery_left()).unwrap_or(u32::MAX))
 }
 
 /// Returns the user's API representation after a write.
-fn now((id, policy): (UserId, Policy)) -> Answer<api::User> {
+fn updated_user((id, policy): (UserId, Policy)) -> ApiResult<api::User> {
     let account = policy.access.account(&id);
-    let account = account.ok_or_else(|| nobody("user", &policy.access.name_of(&id)))?;
-    Ok(shown(account, &policy.access))
+    let account = account.ok_or_else(|| not_found("user", &policy.access.name_of(&id)))?;
+    Ok(user_to_api(account, &policy.access))
 }
 
 /// Returns a random session generation. Storing it invalidates the user's existing sessions.
-fn generation() -> String {
+fn new_session_generation() -> String {
     data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>())
 }
 
 /// Returns the user names that are taken. `root` is reserved, because the history would not
 /// distinguish it from a host's root user.
-fn taken(access: &Access, but: Option<UserId>) -> impl Iterator<Item = &str> {
+fn taken_names(access: &Access, but: Option<UserId>) -> impl Iterator<Item = &str> {
     let others = access.accounts().filter(move |account| Some(account.id) != but);
     others.map(|account| account.name.shown.as_str()).chain(["root"])
 }
 
 impl Agent {
     /// Checks the strength of a new password and hashes it.
-    async fn hashed(&self, password: String, user: &str) -> Answer<String> {
+    async fn hash_new_password(&self, password: String, user: &str) -> ApiResult<String> {
         let policy = self.sign_in.rights().policy();
         let names = [user, &policy.roster.datacenter_name, &policy.roster.name_of(&policy.me)];
         check_password(&password, &names)
@@ -84,70 +84,70 @@ impl Agent {
 }
 
 impl Serve<AddUser> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: AddUser) -> Answer<api::User> {
-        bounded("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
-        bounded("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
+    async fn serve(&self, caller: &Caller, mut request: AddUser) -> ApiResult<api::User> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+        check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
         access_name(&request.name).map_err(|error| bad_name(&error))?;
         let password = match request.password.take() {
-            Some(password) => Some(self.hashed(password, &request.name).await?),
+            Some(password) => Some(self.hash_new_password(password, &request.name).await?),
             None => None,
         };
         let id = UserId(rand::random());
-        let decide = move |sight: &Sight<'_>, request| {
+        let decide = move |sight: &AccessTxContext<'_>, request| {
             let AddUser { name, comment, mail, expires, groups: into, .. } = request;
-            let name = free_name(&name, "user", taken(sight.access, None))?;
-            let wish = Wish {
+            let name = validate_new_name(&name, "user", taken_names(sight.access, None))?;
+            let update = AccountUpdate {
                 name: Some(name),
                 comment,
                 mail,
-                expires_ms: expires.map(|span| ends_ms(span, sight.touch.at_ms)),
+                expires_ms: expires.map(|span| expiry_ms(span, sight.touch.at_ms)),
                 password,
-                generation: Some(generation()),
-                enters: groups(sight.access, &into)?,
-                ..Wish::default()
+                generation: Some(new_session_generation()),
+                enters: resolve_groups(sight.access, &into)?,
+                ..AccountUpdate::default()
             };
-            Ok((id, vec![(Subject::User(id).path(), wish.adding(sight.touch))]))
+            Ok((id, vec![(Subject::User(id).path(), update.create_edit(sight.touch))]))
         };
-        now(write(self, caller, request, decide).await?)
+        updated_user(write(self, caller, request, decide).await?)
     }
 }
 
 impl Serve<SetUser> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetUser) -> Answer<api::User> {
-        bounded("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
-        bounded("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
-        let decide = |sight: &Sight<'_>, request| {
+    async fn serve(&self, caller: &Caller, request: SetUser) -> ApiResult<api::User> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+        check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
+        let decide = |sight: &AccessTxContext<'_>, request| {
             let SetUser { user, name, comment, mail, expires, enabled, join, quit } = request;
-            let account = meant(sight.access, &user)?;
+            let account = find_user(sight.access, &user)?;
             let id = account.id;
-            let taken = taken(sight.access, Some(id));
-            let name = name.map(|name| free_name(&name, "user", taken)).transpose()?;
+            let taken = taken_names(sight.access, Some(id));
+            let name = name.map(|name| validate_new_name(&name, "user", taken)).transpose()?;
             // Sessions must not come back with the account. Ending them on both transitions also
             // covers accounts that expired, or that version 0.1 disabled.
             let is_renewed = expires.is_some() && account.has_expired(sight.touch.at_ms);
             let ends_sessions = is_renewed || enabled == Some(account.disabled);
-            let wish = Wish {
+            let update = AccountUpdate {
                 name,
                 comment,
                 mail,
-                expires_ms: expires.map(|span| ends_ms(span, sight.touch.at_ms)),
+                expires_ms: expires.map(|span| expiry_ms(span, sight.touch.at_ms)),
                 enabled,
-                generation: ends_sessions.then(generation),
-                enters: groups(sight.access, &join)?,
+                generation: ends_sessions.then(new_session_generation),
+                enters: resolve_groups(sight.access, &join)?,
                 quits: groups_to_quit(sight.access, &account.groups, &quit)?,
-                ..Wish::default()
+                ..AccountUpdate::default()
             };
-            Ok((id, vec![changing(sight, id, &wish)]))
+            Ok((id, vec![user_edit(sight, id, &update)]))
         };
-        now(write(self, caller, request, decide).await?)
+        updated_user(write(self, caller, request, decide).await?)
     }
 }
 
 impl Serve<RemoveUser> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemoveUser) -> Answer<Gone> {
-        let decide = |sight: &Sight<'_>, request: RemoveUser| {
-            let account = meant(sight.access, &request.user)?;
-            let (ended, edits) = removing(sight, Subject::User(account.id))?;
+    async fn serve(&self, caller: &Caller, request: RemoveUser) -> ApiResult<Gone> {
+        let decide = |sight: &AccessTxContext<'_>, request: RemoveUser| {
+            let account = find_user(sight.access, &request.user)?;
+            let (ended, edits) = removal_edits(sight, Subject::User(account.id))?;
             let (name, id) = (account.name.shown.clone(), account.id.to_string());
             Ok((Gone { name, id, ended }, edits))
         };
@@ -156,7 +156,7 @@ impl Serve<RemoveUser> for Agent {
 }
 
 impl Serve<SetPassword> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetPassword) -> Answer<api::User> {
+    async fn serve(&self, caller: &Caller, request: SetPassword) -> ApiResult<api::User> {
         let SetPassword { user, password, current } = request;
         let request = ChangePassword { user, password, current, revoke_tokens: false };
         Ok(self.serve(caller, request).await?.user)
@@ -164,20 +164,27 @@ impl Serve<SetPassword> for Agent {
 }
 
 impl Serve<ChangePassword> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: ChangePassword) -> Answer<PasswordChanged> {
-        let name = self.confirm_own(caller, &mut request.user, request.current.take()).await?;
-        let hash = self.hashed(mem::take(&mut request.password), &name).await?;
+    async fn serve(
+        &self,
+        caller: &Caller,
+        mut request: ChangePassword,
+    ) -> ApiResult<PasswordChanged> {
+        let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
+        let hash = self.hash_new_password(mem::take(&mut request.password), &name).await?;
         let revokes = request.revoke_tokens;
-        let decide = move |sight: &Sight<'_>, request: ChangePassword| {
-            let id = meant(sight.access, &request.user)?.id;
-            let mut edits =
-                vec![changing(sight, id, &Wish { password: Some(hash), ..signed_out() })];
+        let decide = move |sight: &AccessTxContext<'_>, request: ChangePassword| {
+            let id = find_user(sight.access, &request.user)?.id;
+            let mut edits = vec![user_edit(
+                sight,
+                id,
+                &AccountUpdate { password: Some(hash), ..sign_out_update() },
+            )];
             let mut listed = Vec::new();
             let own = sight.access.tokens().filter(|token| token.user == id);
-            for token in own.filter(|token| token.holds_at(sight.touch.at_ms)) {
-                listed.push(tokens::shown(token, sight.policy));
+            for token in own.filter(|token| token.is_valid_at(sight.touch.at_ms)) {
+                listed.push(tokens::token_to_api(token, sight.policy));
                 if revokes {
-                    edits.push((Subject::Token(token.id).path(), Token::revoking(sight.touch)));
+                    edits.push((Subject::Token(token.id).path(), Token::revoke_edit(sight.touch)));
                 }
             }
             listed.sort_by(|a, b| a.name.cmp(&b.name));
@@ -186,7 +193,7 @@ impl Serve<ChangePassword> for Agent {
         let ((id, listed), policy) = write(self, caller, request, decide).await?;
         let (tokens, revoked_tokens) =
             if revokes { (Vec::new(), listed) } else { (listed, Vec::new()) };
-        Ok(PasswordChanged { user: now((id, policy))?, tokens, revoked_tokens })
+        Ok(PasswordChanged { user: updated_user((id, policy))?, tokens, revoked_tokens })
     }
 }
 
@@ -196,14 +203,14 @@ impl Agent {
     ///
     /// Returns the user's name and replaces `user` with the ID, so that the request still refers to
     /// the same account if the name is reassigned meanwhile.
-    pub(super) async fn confirm_own(
+    pub(super) async fn reauthenticate(
         &self,
         caller: &Caller,
         user: &mut String,
         current: Option<String>,
-    ) -> Answer<String> {
+    ) -> ApiResult<String> {
         let access = self.sign_in.rights().policy().access;
-        let account = meant(&access, user)?;
+        let account = find_user(&access, user)?;
         *user = account.id.to_string();
         let name = account.name.shown.clone();
         if !is_own_session(caller, account) || account.password.is_none() {
@@ -211,8 +218,8 @@ impl Agent {
         }
         let refused = |message: &str| ApiError::new(ErrorCode::Forbidden, message);
         let current = current.ok_or_else(|| refused("the current password is needed, too"))?;
-        self.sign_in.confirm(account, current).await.map_err(|why| match why {
-            NotSignedIn::Wrong => refused("the current password is wrong"),
+        self.sign_in.confirm_password(account, current).await.map_err(|why| match why {
+            SignInError::Wrong => refused("the current password is wrong"),
             why => ApiError::new(ErrorCode::Busy, why.to_string()),
         })?;
         Ok(name)
@@ -221,41 +228,46 @@ impl Agent {
 
 /// Returns whether the caller is signed in as `account` through a session.
 pub(super) fn is_own_session(caller: &Caller, account: &Account) -> bool {
-    let is_own = |user: &User| user.id == account.id && matches!(user.by, Proof::Session { .. });
+    let is_own =
+        |user: &User| user.id == account.id && matches!(user.by, AuthMethod::Session { .. });
     caller.user().is_some_and(is_own)
 }
 
 /// Returns an update that ends all sessions of a user.
-pub(super) fn signed_out() -> Wish {
-    Wish { generation: Some(generation()), ..Wish::default() }
+pub(super) fn sign_out_update() -> AccountUpdate {
+    AccountUpdate { generation: Some(new_session_generation()), ..AccountUpdate::default() }
 }
 
 /// Returns the edit that applies an update to a user's record.
-pub(super) fn changing(sight: &Sight<'_>, user: UserId, wish: &Wish) -> (Path, Edit) {
+pub(super) fn user_edit(
+    sight: &AccessTxContext<'_>,
+    user: UserId,
+    update: &AccountUpdate,
+) -> (Path, Edit) {
     let subject = Subject::User(user);
-    (subject.path(), Access::changing(sight.replica, subject, wish))
+    (subject.path(), Access::update_edit(sight.replica, subject, update))
 }
 
 impl Serve<SignOut> for Agent {
-    async fn serve(&self, caller: &Caller, request: SignOut) -> Answer<SignedOut> {
-        let decide = |sight: &Sight<'_>, request: SignOut| {
-            let account = meant(sight.access, &request.user)?;
+    async fn serve(&self, caller: &Caller, request: SignOut) -> ApiResult<SignedOut> {
+        let decide = |sight: &AccessTxContext<'_>, request: SignOut| {
+            let account = find_user(sight.access, &request.user)?;
             let name = account.name.shown.clone();
-            Ok((SignedOut { name }, vec![changing(sight, account.id, &signed_out())]))
+            Ok((SignedOut { name }, vec![user_edit(sight, account.id, &sign_out_update())]))
         };
         Ok(write(self, caller, request, decide).await?.0)
     }
 }
 
 impl Serve<CanUser> for Agent {
-    async fn serve(&self, _: &Caller, request: CanUser) -> Answer<Verdict> {
+    async fn serve(&self, _: &Caller, request: CanUser) -> ApiResult<Verdict> {
         let policy = self.sign_in.rights().policy();
-        let account = meant(&policy.access, &request.user)?;
+        let account = find_user(&policy.access, &request.user)?;
         let wrong = |message: String| ApiError::new(ErrorCode::BadRequest, message);
         let verb: Verb = request.right.parse().map_err(|e| wrong(format!("{e}")))?;
-        let place = policy.access.place(&request.path, &policy.roster);
+        let place = policy.access.parse_resource_path(&request.path, &policy.roster);
         place.map_err(|error| wrong(error.to_string()))?;
-        let by = Proof::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
+        let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
         let user = User { id: account.id, name: account.name.shown.clone(), by };
         let caller = Caller::User(user);
         let decision = decide(&policy, &caller, verb.on(Resource::Path(&request.path)));

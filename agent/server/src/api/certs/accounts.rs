@@ -8,47 +8,53 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
 use peerage_model::certs::{ACCOUNTS, Account, DIRECTORIES, KeyType};
-use peerage_services::acme::{AccountKey, Binding, Client};
-use peerage_services::certs::{Unsettled, x509};
+use peerage_services::acme::{AccountKey, Client, ExternalAccountBinding};
+use peerage_services::certs::{OrderError, x509};
 use serde_json::{Value, json};
 
-use super::documents::{edit_of, failed, not_found, path_of, refused, wrong};
-use crate::api::agent::to_the_end;
-use crate::api::failure::{member, not_written};
-use crate::api::{Agent, Answer, List, Serve};
+use super::documents::{bad_request, edit_of, failed, not_found, path_of, refused};
+use crate::api::agent::run_to_completion;
+use crate::api::failure::{require_membership, write_error};
+use crate::api::{Agent, ApiResult, List, Serve};
 
 /// Hint for when the CA does not respond after a key has been committed.
-const GOES_ON: &str = "the nodes keep retrying: `peerage acme account list` shows the status";
+const RETRY_HINT: &str = "the nodes keep retrying: `peerage acme account list` shows the status";
 
 impl Serve<ListAccounts> for Agent {
-    async fn serve(&self, caller: &Caller, _: ListAccounts) -> Answer<List<AcmeAccount>> {
+    async fn serve(&self, caller: &Caller, _: ListAccounts) -> ApiResult<List<AcmeAccount>> {
         let mut all = Vec::new();
-        if let Some(office) = self.certs.office() {
+        if let Some(office) = self.certs.context() {
             for name in office.fleet().catalog.accounts.keys() {
-                all.extend(self.shown_account(caller, name).await.ok());
+                all.extend(self.account_to_api(caller, name).await.ok());
             }
         }
-        Ok(List::made(all))
+        Ok(List::from_vec(all))
     }
 }
 
 impl Serve<GetAccount> for Agent {
-    async fn serve(&self, caller: &Caller, GetAccount { name }: GetAccount) -> Answer<AcmeAccount> {
-        self.shown_account(caller, &name).await
+    async fn serve(
+        &self,
+        caller: &Caller,
+        GetAccount { name }: GetAccount,
+    ) -> ApiResult<AcmeAccount> {
+        self.account_to_api(caller, &name).await
     }
 }
 
 impl Serve<AddAccount> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddAccount) -> Answer<AcmeAccount> {
-        let (office, name) = (self.office()?, request.name.clone());
+    async fn serve(&self, caller: &Caller, request: AddAccount) -> ApiResult<AcmeAccount> {
+        let (office, name) = (self.cert_context()?, request.name.clone());
         path_of(ACCOUNTS, &name)?;
         let before = self.acme_account(&name).ok();
         let directory = directory_of(&request, before.as_ref())?;
         let before = before.unwrap_or_default();
         match (&request.eab_kid, &request.eab_hmac_key) {
-            (Some(id), Some(key)) => drop(Binding::new(id, key).map_err(wrong)?),
+            (Some(id), Some(key)) => {
+                drop(ExternalAccountBinding::new(id, key).map_err(bad_request)?)
+            }
             (None, None) => {}
-            _ => return Err(wrong("an external account binding takes a key id and a key")),
+            _ => return Err(bad_request("an external account binding takes a key id and a key")),
         }
         let key = x509::generate(KeyType::P256).map_err(failed)?;
         let session = office.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
@@ -88,25 +94,25 @@ impl Serve<AddAccount> for Agent {
             Ok(vec![(path, edit)])
         };
         self.store(caller, first_key_stays).await?;
-        match office.settle(&name).await {
-            Ok(()) => self.shown_account(caller, &name).await,
-            Err(Unsettled::Ca(error)) if !error.is_passing() && before.directory.is_empty() => {
+        match office.reconcile_account(&name).await {
+            Ok(()) => self.account_to_api(caller, &name).await,
+            Err(OrderError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
                 self.drop_document(caller, ACCOUNTS, name).await?;
                 Err(failed(error))
             }
-            Err(error) => Err(failed(error).hint(GOES_ON)),
+            Err(error) => Err(failed(error).hint(RETRY_HINT)),
         }
     }
 }
 
 /// Returns the ACME directory URL for a request, resolving the names of well-known CAs.
-fn directory_of(request: &AddAccount, before: Option<&Account>) -> Answer<String> {
+fn directory_of(request: &AddAccount, before: Option<&Account>) -> ApiResult<String> {
     let given = request.directory.as_deref().or(before.map(|account| account.directory.as_str()));
     let given = given.unwrap_or(DIRECTORIES[0].0);
     let url = DIRECTORIES.iter().find(|(name, _)| *name == given).map_or(given, |(_, url)| url);
     if !url.starts_with("https://") {
         let known = DIRECTORIES.map(|(name, _)| name).join(", ");
-        return Err(wrong(format!(
+        return Err(bad_request(format!(
             "{url:.80} is no CA: name one of {known}, or a URL with https://"
         )));
     }
@@ -121,11 +127,11 @@ fn directory_of(request: &AddAccount, before: Option<&Account>) -> Answer<String
 }
 
 impl Serve<UpdateAccount> for Agent {
-    async fn serve(&self, caller: &Caller, request: UpdateAccount) -> Answer<AcmeAccount> {
+    async fn serve(&self, caller: &Caller, request: UpdateAccount) -> ApiResult<AcmeAccount> {
         let UpdateAccount { name, contact } = request;
         let (mut client, agent, caller) =
             (self.acme_client(&name).await?, self.clone(), caller.clone());
-        to_the_end(async move {
+        run_to_completion(async move {
             client.set_contact(&contact).await.map_err(failed)?;
             let contact = Some(contact).filter(|contact| !contact.is_empty());
             agent.amend_account(&caller, &name, json!({"contact": contact})).await
@@ -135,8 +141,8 @@ impl Serve<UpdateAccount> for Agent {
 }
 
 impl Serve<RolloverAccount> for Agent {
-    async fn serve(&self, caller: &Caller, request: RolloverAccount) -> Answer<AcmeAccount> {
-        let (office, name) = (self.office()?, request.name);
+    async fn serve(&self, caller: &Caller, request: RolloverAccount) -> ApiResult<AcmeAccount> {
+        let (office, name) = (self.cert_context()?, request.name);
         if self.acme_account(&name)?.next_key.is_none() {
             let fleet = office.fleet();
             if 2 * fleet.present().count() < fleet.roster.count() {
@@ -157,23 +163,23 @@ impl Serve<RolloverAccount> for Agent {
             self.store(caller, unless_begun).await?;
         }
         let old = self.acme_account(&name)?.key;
-        let settled = office.settle(&name).await;
+        let settled = office.reconcile_account(&name).await;
         let now = self.acme_account(&name)?;
         match settled {
-            Err(error) if now.next_key.is_some() => Err(failed(error).hint(GOES_ON)),
+            Err(error) if now.next_key.is_some() => Err(failed(error).hint(RETRY_HINT)),
             Err(error) => Err(failed(error).hint("the account keeps its key")),
             Ok(()) if now.key == old => Err(failed("the CA did not take the new key")),
-            Ok(()) => self.shown_account(caller, &name).await,
+            Ok(()) => self.account_to_api(caller, &name).await,
         }
     }
 }
 
 impl Serve<DeactivateAccount> for Agent {
-    async fn serve(&self, caller: &Caller, request: DeactivateAccount) -> Answer<AcmeAccount> {
+    async fn serve(&self, caller: &Caller, request: DeactivateAccount) -> ApiResult<AcmeAccount> {
         let name = request.name;
         let (mut client, agent, caller) =
             (self.acme_client(&name).await?, self.clone(), caller.clone());
-        to_the_end(async move {
+        run_to_completion(async move {
             client.deactivate().await.map_err(failed)?;
             agent.amend_account(&caller, &name, json!({"deactivated": true})).await
         })
@@ -182,26 +188,26 @@ impl Serve<DeactivateAccount> for Agent {
 }
 
 impl Serve<RemoveAccount> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemoveAccount) -> Answer<Dropped> {
+    async fn serve(&self, caller: &Caller, request: RemoveAccount) -> ApiResult<Dropped> {
         self.drop_document(caller, ACCOUNTS, request.name).await
     }
 }
 
 impl Agent {
-    fn acme_account(&self, name: &str) -> Answer<Account> {
-        let catalog = self.office()?.fleet().catalog;
+    fn acme_account(&self, name: &str) -> ApiResult<Account> {
+        let catalog = self.cert_context()?.fleet().catalog;
         catalog.accounts.get(name).ok_or_else(|| not_found(ACCOUNTS, name))?;
         catalog.account(name).cloned().map_err(refused)
     }
 
     /// Opens an ACME client for an account, which must be valid.
-    async fn acme_client(&self, name: &str) -> Answer<Client> {
+    async fn acme_client(&self, name: &str) -> ApiResult<Client> {
         match state(&self.acme_account(name)?) {
-            AccountState::Valid => self.office()?.client(name).await.map_err(failed),
+            AccountState::Valid => self.cert_context()?.client(name).await.map_err(failed),
             AccountState::Deactivated => Err(refused(format!("the account {name} is deactivated"))),
             _ => {
                 Err(refused(format!("the CA has not confirmed the key of {name} yet"))
-                    .hint(GOES_ON))
+                    .hint(RETRY_HINT))
             }
         }
     }
@@ -211,14 +217,14 @@ impl Agent {
         caller: &Caller,
         name: &str,
         fields: Value,
-    ) -> Answer<AcmeAccount> {
+    ) -> ApiResult<AcmeAccount> {
         let edits = vec![(path_of(ACCOUNTS, name)?, edit_of(fields)?)];
         self.store(caller, |_, _| Ok(edits)).await?;
-        self.shown_account(caller, name).await
+        self.account_to_api(caller, name).await
     }
 
-    async fn shown_account(&self, caller: &Caller, name: &str) -> Answer<AcmeAccount> {
-        let (office, account) = (self.office()?, self.acme_account(name)?);
+    async fn account_to_api(&self, caller: &Caller, name: &str) -> ApiResult<AcmeAccount> {
+        let (office, account) = (self.cert_context()?, self.acme_account(name)?);
         let (catalog, path) = (office.fleet().catalog, path_of(ACCOUNTS, name)?);
         // The signed change that wrote `tos_url` records who agreed to the terms.
         let agreement = move |replica: &Replica| {
@@ -226,10 +232,11 @@ impl Agent {
             let (.., change) = fields.find(|(field, ..)| field.as_str() == "tos_url")?;
             Some((change.actor.who.clone(), change.stamp().at.wall_ms()))
         };
-        let agreement = member(&self.node)?.replica.read(agreement).await.map_err(not_written)?;
+        let agreement =
+            require_membership(&self.node)?.replica.read(agreement).await.map_err(write_error)?;
         let (agreed_by, agreed_ms) = agreement.unzip();
         let key = office.account_key(name, &account).await;
-        let sight = self.sight(caller);
+        let sight = self.visibility(caller);
         let uses = |cert: &String| {
             catalog.spec(cert).is_ok_and(|it| it.account() == Some(name))
                 && sight.can_read_cert(cert)
@@ -254,7 +261,7 @@ fn state(account: &Account) -> AccountState {
     match account {
         Account { deactivated: true, .. } => AccountState::Deactivated,
         Account { next_key: Some(_), .. } => AccountState::RollingOver,
-        _ if account.is_unsettled() => AccountState::Registering,
+        _ if account.has_pending_setup() => AccountState::Registering,
         _ => AccountState::Valid,
     }
 }

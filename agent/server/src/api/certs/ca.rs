@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use peerage_api::certs::{Ca, CaRoot, GetCa, InitCa, RotateCa};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_cluster::secrets::{Exposed, exposed};
+use peerage_cluster::secrets::{SecretExposure, exposed_secrets};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
 use peerage_model::certs::{AUTHORITY, Authority, CERTS, Catalog, Fleet, Source};
@@ -14,16 +14,16 @@ use peerage_services::certs::ca::Root;
 use peerage_services::certs::x509;
 use serde_json::{Value, json};
 
-use super::documents::{edit_of, failed, path_of, refused, wrong};
-use crate::api::failure::{member, not_written};
-use crate::api::{Agent, Answer, Serve};
+use super::documents::{bad_request, edit_of, failed, path_of, refused};
+use crate::api::failure::{require_membership, write_error};
+use crate::api::{Agent, ApiResult, Serve};
 
 /// Name of the certificate for the web UI.
-const PAGES: &str = "pages";
+const WEB_UI_CERT: &str = "pages";
 
 impl Serve<GetCa> for Agent {
-    async fn serve(&self, _: &Caller, _: GetCa) -> Answer<Ca> {
-        let fleet = self.office()?.fleet();
+    async fn serve(&self, _: &Caller, _: GetCa) -> ApiResult<Ca> {
+        let fleet = self.cert_context()?.fleet();
         let authority = authority(&fleet)?;
         let secrets = self.exposed_roots().await?;
         let gone = secrets.iter().flat_map(|secret| &secret.to);
@@ -35,24 +35,28 @@ impl Serve<GetCa> for Agent {
             Ok(CaRoot { name: root.issuer, fingerprint, until_ms: root.until_ms, exposed })
         });
         Ok(Ca {
-            roots: roots.collect::<Answer<_>>()?,
+            roots: roots.collect::<ApiResult<_>>()?,
             pem: authority.roots(),
             permitted: authority.permitted.clone(),
-            behind: behind(&fleet),
+            behind: lagging_nodes(&fleet),
             known_to: known_to.into_iter().collect(),
         })
     }
 }
 
 impl Serve<InitCa> for Agent {
-    async fn serve(&self, caller: &Caller, InitCa { permit, unconstrained }: InitCa) -> Answer<Ca> {
-        let fleet = self.office()?.fleet();
+    async fn serve(
+        &self,
+        caller: &Caller,
+        InitCa { permit, unconstrained }: InitCa,
+    ) -> ApiResult<Ca> {
+        let fleet = self.cert_context()?.fleet();
         if fleet.catalog.ca.is_some() {
             return Err(refused("the Data Center has a CA already")
                 .hint("`peerage ca show` shows it, and `peerage ca rotate` gives it a new root"));
         }
         if unconstrained && !permit.is_empty() {
-            return Err(wrong(
+            return Err(bad_request(
                 "a CA without constraints needs no permitted names: give one of both",
             ));
         }
@@ -60,13 +64,13 @@ impl Serve<InitCa> for Agent {
         let root = new_root(&fleet, permitted.as_deref())?;
         let certificate = root.certificate().map_err(failed)?;
         let mut more = Edits::new();
-        if !fleet.catalog.specs.contains_key(PAGES) {
+        if !fleet.catalog.specs.contains_key(WEB_UI_CERT) {
             let is_domain = |it: &&String| !it.contains('/') && it.parse::<IpAddr>().is_err();
             let below = permit.iter().filter(is_domain).map(|domain| format!("{{node}}.{domain}"));
             let usual = ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
             let names: BTreeSet<_> = usual.into_iter().chain(below).collect();
             let pages = json!({"type": "internal", "names": names, "web": true});
-            more.push((path_of(CERTS, PAGES)?, edit_of(pages)?));
+            more.push((path_of(CERTS, WEB_UI_CERT)?, edit_of(pages)?));
         }
         let fields = json!({"certificate": certificate, "key": root.key(), "permitted": permitted});
         self.store_ca(caller, None, fields, more).await
@@ -74,15 +78,17 @@ impl Serve<InitCa> for Agent {
 }
 
 impl Serve<RotateCa> for Agent {
-    async fn serve(&self, caller: &Caller, request: RotateCa) -> Answer<Ca> {
-        let fleet = self.office()?.fleet();
+    async fn serve(&self, caller: &Caller, request: RotateCa) -> ApiResult<Ca> {
+        let fleet = self.cert_context()?.fleet();
         let authority = authority(&fleet)?;
         let fields = match request.finish {
             true if !request.permit.is_empty() => {
-                return Err(wrong("names are permitted when a rotation begins, not when it ends"));
+                return Err(bad_request(
+                    "names are permitted when a rotation begins, not when it ends",
+                ));
             }
-            true => self.finished(&fleet, authority, request.force).await?,
-            false => self.rotated(&fleet, authority, request.permit).await?,
+            true => self.finish_rotation_fields(&fleet, authority, request.force).await?,
+            false => self.start_rotation_fields(&fleet, authority, request.permit).await?,
         };
         self.store_ca(caller, Some(authority), fields, Edits::new()).await
     }
@@ -90,12 +96,12 @@ impl Serve<RotateCa> for Agent {
 
 impl Agent {
     /// Returns the fields that start a root rotation.
-    async fn rotated(
+    async fn start_rotation_fields(
         &self,
         fleet: &Fleet,
         authority: &Authority,
         permit: Vec<String>,
-    ) -> Answer<Value> {
+    ) -> ApiResult<Value> {
         // Do not replace the new root: some clients may already trust only that one.
         if authority.next_key.is_some() && !self.is_next_root_exposed().await? {
             return Err(refused("a rotation is under way").hint(
@@ -103,7 +109,7 @@ impl Agent {
             ));
         }
         if authority.permitted.is_empty() && !permit.is_empty() {
-            return Err(wrong("this CA has no constraints, and permits all names already"));
+            return Err(bad_request("this CA has no constraints, and permits all names already"));
         }
         let wished =
             [authority.permitted.clone(), authority.next_permitted.clone(), permit].concat();
@@ -116,7 +122,8 @@ impl Agent {
             all
         });
         let root = new_root(fleet, permitted.as_deref())?;
-        let old_key = self.office()?.secret(AUTHORITY, "key", Some(&authority.key)).await;
+        let old_key =
+            self.cert_context()?.decrypt_secret(AUTHORITY, "key", Some(&authority.key)).await;
         let cross = root.cross_signed(&authority.certificate, &old_key.map_err(failed)?);
         Ok(json!({
             "next-certificate": root.certificate().map_err(failed)?,
@@ -127,7 +134,12 @@ impl Agent {
     }
 
     /// Returns the fields that finish a root rotation.
-    async fn finished(&self, fleet: &Fleet, authority: &Authority, force: bool) -> Answer<Value> {
+    async fn finish_rotation_fields(
+        &self,
+        fleet: &Fleet,
+        authority: &Authority,
+        force: bool,
+    ) -> ApiResult<Value> {
         if authority.next_key.is_none() {
             return Err(refused("no rotation is under way").hint("`peerage ca rotate` begins one"));
         }
@@ -135,14 +147,17 @@ impl Agent {
             return Err(refused("a node that is gone knows the key of the new root, too")
                 .hint("`peerage ca rotate` makes another one"));
         }
-        if let ([first, more @ ..], false) = (behind(fleet).as_slice(), force) {
+        if let ([first, more @ ..], false) = (lagging_nodes(fleet).as_slice(), force) {
             let more =
                 if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
             let message = format!("certificates of the old root are still in use on {first}{more}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
                 .hint("wait for these nodes, or say --force"));
         }
-        let key = self.office()?.secret(AUTHORITY, "next-key", authority.next_key.as_ref()).await;
+        let key = self
+            .cert_context()?
+            .decrypt_secret(AUTHORITY, "next-key", authority.next_key.as_ref())
+            .await;
         Ok(json!({
             "certificate": authority.next_certificate,
             "key": key.map_err(failed)?,
@@ -161,11 +176,11 @@ impl Agent {
         seen: Option<&Authority>,
         fields: Value,
         mut edits: Edits,
-    ) -> Answer<Ca> {
+    ) -> ApiResult<Ca> {
         let (path, seen) = (path_of(AUTHORITY, "")?, seen.map(Authority::generation));
         edits.insert(0, (path.clone(), edit_of(fields)?));
         let stored = self.store(caller, move |replica, _| {
-            let now = Catalog::default().after(replica, [&path].into_iter());
+            let now = Catalog::default().with_changes(replica, [&path].into_iter());
             let is_same = now.authority().ok().map(Authority::generation) == seen;
             is_same.then_some(edits).ok_or_else(|| refused("somebody has just changed the CA"))
         });
@@ -173,39 +188,42 @@ impl Agent {
         self.serve(caller, GetCa {}).await
     }
 
-    async fn is_next_root_exposed(&self) -> Answer<bool> {
+    async fn is_next_root_exposed(&self) -> ApiResult<bool> {
         Ok(self.exposed_roots().await?.iter().any(|secret| secret.field.as_str() == "next-key"))
     }
 
-    async fn exposed_roots(&self) -> Answer<Vec<Exposed>> {
-        let membership = member(&self.node)?;
+    async fn exposed_roots(&self) -> ApiResult<Vec<SecretExposure>> {
+        let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let all = membership.replica.read(move |replica: &Replica| exposed(replica, &roster)).await;
+        let all = membership
+            .replica
+            .read(move |replica: &Replica| exposed_secrets(replica, &roster))
+            .await;
         Ok(all
-            .map_err(not_written)?
+            .map_err(write_error)?
             .into_iter()
             .filter(|it| it.path.as_str() == AUTHORITY)
             .collect())
     }
 }
 
-fn authority(fleet: &Fleet) -> Answer<&Authority> {
+fn authority(fleet: &Fleet) -> ApiResult<&Authority> {
     fleet.catalog.authority().map_err(|why| ApiError::new(ErrorCode::NotFound, why))
 }
 
-fn new_root(fleet: &Fleet, permitted: Option<&[String]>) -> Answer<Root> {
+fn new_root(fleet: &Fleet, permitted: Option<&[String]>) -> ApiResult<Root> {
     let permitted = permitted.unwrap_or_default();
     let faults =
-        peerage_model::settings::faults(AUTHORITY, &[("permitted", &json!(permitted))].into());
+        peerage_model::settings::violations(AUTHORITY, &[("permitted", &json!(permitted))].into());
     if let Some(fault) = faults.iter().find(|fault| fault.place.starts_with("permitted[")) {
-        return Err(wrong(fault.to_string()));
+        return Err(bad_request(fault.to_string()));
     }
     Root::new(&fleet.roster.datacenter_name, permitted, fleet.now_ms).map_err(failed)
 }
 
 /// Returns the names of the nodes that have not yet deployed all their certificates from the newest
 /// root.
-fn behind(fleet: &Fleet) -> Vec<String> {
+fn lagging_nodes(fleet: &Fleet) -> Vec<String> {
     let specs =
         fleet.catalog.specs.iter().filter_map(|(name, it)| Some((name, it.value.as_ref().ok()?)));
     let slots = specs.flat_map(|(name, spec)| Catalog::slots(name, spec, &fleet.roster));
@@ -214,7 +232,8 @@ fn behind(fleet: &Fleet) -> Vec<String> {
         let Ok(source @ Source::Internal { .. }) = case.source() else { continue };
         let issued = case.record.issued.as_ref();
         let is_new = issued.is_some_and(|it| it.source == source || it.source == Source::Imported);
-        let serves = |node| is_new && case.deployed(node).is_some_and(|it| it.fault.is_none());
+        let serves =
+            |node| is_new && case.deployment_status(node).is_some_and(|it| it.fault.is_none());
         behind.extend(
             case.nodes.iter().filter(|id| !serves(**id)).map(|id| fleet.roster.name_of(id)),
         );

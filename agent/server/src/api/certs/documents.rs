@@ -10,32 +10,33 @@ use peerage_crdt::{Edit, Field, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::settings::{Section, TYPE};
 use peerage_node::replica::{Edits, Views};
-use peerage_services::certs::Office;
+use peerage_services::certs::CertContext;
 
-use crate::api::failure::{bad_name, member, not_written, standalone};
-use crate::api::fitting::fitted;
-use crate::api::write_options::{Returns, WriteOptions};
-use crate::api::{Agent, Answer, Sight, commit, settings};
+use crate::api::failure::{bad_name, require_membership, standalone_error, write_error};
+use crate::api::validation::prepare_edits;
+use crate::api::write_options::{RevertScope, WriteOptions};
+use crate::api::{Agent, ApiResult, VisibilityFilter, commit, settings};
 
 impl Agent {
-    pub(super) fn office(&self) -> Answer<Arc<Office>> {
-        member(&self.node)?;
-        self.certs.office().ok_or_else(standalone)
+    pub(super) fn cert_context(&self) -> ApiResult<Arc<CertContext>> {
+        require_membership(&self.node)?;
+        self.certs.context().ok_or_else(standalone_error)
     }
 
     /// Returns the documents below `prefix` without their secrets, keyed by the last path segment.
-    pub(super) async fn documents(&self, prefix: String) -> Answer<BTreeMap<String, Fields>> {
-        let membership = member(&self.node)?;
+    pub(super) async fn documents(&self, prefix: String) -> ApiResult<BTreeMap<String, Fields>> {
+        let membership = require_membership(&self.node)?;
         let roster = membership.roster();
         let look = move |replica: &Replica| {
             let shown = replica.documents(&prefix).filter_map(|(path, document)| {
-                let mut fields = settings::fields_of(&settings::says(document), &roster);
+                let mut fields =
+                    settings::fields_of(&settings::snapshot_document(document), &roster);
                 fields.retain(|_, value| !is_sealed(value));
                 Some((Section::of(path.as_str())?.id_in(path.as_str())?.to_owned(), fields))
             });
             shown.collect()
         };
-        membership.replica.read(look).await.map_err(not_written)
+        membership.replica.read(look).await.map_err(write_error)
     }
 
     /// Validates the edits that `decide` returns against their sections and writes them as one
@@ -43,14 +44,17 @@ impl Agent {
     pub(super) async fn store(
         &self,
         caller: &Caller,
-        decide: impl FnOnce(&Replica, &Views) -> Answer<Edits> + Send + 'static,
-    ) -> Answer<()> {
-        let decide = move |replica: &Replica, views: &Views, sight: &Sight| {
+        decide: impl FnOnce(&Replica, &Views) -> ApiResult<Edits> + Send + 'static,
+    ) -> ApiResult<()> {
+        let decide = move |replica: &Replica, views: &Views, sight: &VisibilityFilter| {
             // These operations may change the type of a certificate or plugin.
-            let options = WriteOptions { returns: Returns::OneField, ..WriteOptions::new(sight) };
-            fitted(replica, decide(replica, views)?, options)
+            let options =
+                WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(sight) };
+            prepare_edits(replica, decide(replica, views)?, options)
         };
-        commit::transact(&self.node, &self.sight(caller), Wait::Local, None, decide).await.map(drop)
+        commit::transact(&self.node, &self.visibility(caller), Wait::Local, None, decide)
+            .await
+            .map(drop)
     }
 
     /// Removes a document that nothing refers to.
@@ -59,7 +63,7 @@ impl Agent {
         caller: &Caller,
         root: &str,
         name: String,
-    ) -> Answer<Dropped> {
+    ) -> ApiResult<Dropped> {
         let (path, missing) = (path_of(root, &name)?, not_found(root, &name));
         let removal = move |replica: &Replica, _: &Views| {
             replica.document(&path).filter(|document| document.exists()).ok_or(missing)?;
@@ -71,32 +75,32 @@ impl Agent {
 }
 
 /// Validates `name` and returns the path of that document in the section `root`.
-pub(super) fn path_of(root: &str, name: &str) -> Answer<Path> {
+pub(super) fn path_of(root: &str, name: &str) -> ApiResult<Path> {
     if let Some(form) = Section::of(root).and_then(|section| section.id).filter(|it| !it.fits(name))
     {
-        return Err(wrong(format!("{name:.80} cannot be its name: give {}", form.expected)));
+        return Err(bad_request(format!("{name:.80} cannot be its name: give {}", form.expected)));
     }
     Path::setting(&format!("{root}{name}")).map_err(|error| bad_name(&error))
 }
 
 /// Converts a JSON object to an edit. Members that are `null` are unset.
-pub(super) fn edit_of(object: serde_json::Value) -> Answer<Edit> {
+pub(super) fn edit_of(object: serde_json::Value) -> ApiResult<Edit> {
     let fields: Fields = serde_json::from_value(object).unwrap_or_default();
     let (unset, set): (BTreeMap<_, _>, _) =
-        settings::named(fields)?.into_iter().partition(|(_, value)| value.is_null());
+        settings::parse_fields(fields)?.into_iter().partition(|(_, value)| value.is_null());
     Ok(Edit { set, unset: unset.into_keys().collect(), ..Edit::default() })
 }
 
 /// Builds an edit that sets and unsets fields. If the type changes, it also unsets the fields of
 /// the old type.
-pub(super) fn change(
+pub(super) fn build_edit(
     replica: &Replica,
     path: &Path,
     set: Fields,
     unset: &[String],
-) -> Answer<Edit> {
+) -> ApiResult<Edit> {
     let unset = unset.iter().map(|name| Field::named(name).map_err(|error| bad_name(&error)));
-    let (set, unset) = (settings::named(set)?, unset.collect::<Answer<_>>()?);
+    let (set, unset) = (settings::parse_fields(set)?, unset.collect::<ApiResult<_>>()?);
     let mut edit = Edit { set, unset, ..Edit::default() };
     if let (Some(section), Some(document)) = (Section::of(path.as_str()), replica.document(path))
         && let Some(new) = edit.set.get(TYPE).and_then(|name| section.of_type(name.as_str()?))
@@ -116,14 +120,14 @@ pub(super) fn not_found(root: &str, name: &str) -> ApiError {
         .hint(format!("`peerage {command} list` shows what there is"))
 }
 
-pub(super) fn wrong(words: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::BadRequest, words.into())
+pub(super) fn bad_request(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, message.into())
 }
 
-pub(super) fn refused(words: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::Refused, words.into())
+pub(super) fn refused(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Refused, message.into())
 }
 
-pub(super) fn failed(words: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::Failed, words.into())
+pub(super) fn failed(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Failed, message.into())
 }

@@ -7,11 +7,11 @@ use peerage_api::settings::Fields;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Area, Caller, Policy, Resource, Verb};
 use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
-use peerage_model::settings::{self, TYPE, typed};
+use peerage_model::settings::{self, TYPE, deserialize_document};
 use serde_json::Value;
 
-use super::documents::{change, path_of, refused, wrong};
-use crate::api::{Answer, admit, fitting};
+use super::documents::{bad_request, build_edit, path_of, refused};
+use crate::api::{ApiResult, authorize, validation};
 
 /// An edit, and the certificate spec that results from it.
 pub(super) struct Draft {
@@ -34,7 +34,7 @@ impl Draft {
         name: &str,
         (mut set, unset): (Fields, &[String]),
         purpose: Purpose,
-    ) -> Answer<Self> {
+    ) -> ApiResult<Self> {
         let (path, catalog) = (path_of(CERTS, name)?, &fleet.catalog);
         let document = replica.document(&path);
         let stored = |field: &str| document.and_then(|document| document.value(field));
@@ -43,29 +43,36 @@ impl Draft {
         }
         let is_acme = set.get(TYPE).or(stored(TYPE)).is_some_and(|name| name == "acme");
         for (field, only) in
-            [("account", only(&catalog.accounts)), ("plugin", only(&catalog.plugins))]
+            [("account", sole_name(&catalog.accounts)), ("plugin", sole_name(&catalog.plugins))]
         {
             if is_acme && set.get(field).or(stored(field)).is_none() {
                 let named = only.or((purpose == Purpose::Plan).then(|| "new-account".into()));
                 let named = named.ok_or_else(|| {
-                    wrong(format!("name the {field} of this certificate, as {field}=NAME")).hint(
-                        format!("`peerage acme {field} add` adds one; `--ca internal` needs none"),
-                    )
+                    bad_request(format!("name the {field} of this certificate, as {field}=NAME"))
+                        .hint(format!(
+                            "`peerage acme {field} add` adds one; `--ca internal` needs none"
+                        ))
                 })?;
                 set.insert(field.to_owned(), named);
             }
         }
-        let edit = fitting::as_meant(&path, change(replica, &path, set, unset)?, &fleet.roster);
-        let after = fitting::after(document, &edit);
-        let (before, now) =
-            (document.map(fitting::fields_of).unwrap_or_default(), fitting::refs(&after));
-        let mut faults = settings::hardened(path.as_str(), &before, &now);
-        faults.retain(|fault| !matches!(fault.wrong, settings::Wrong::Fixed { .. }));
-        faults.extend(fitting::strangers(&path, &before, &now));
+        let edit = validation::normalize_edit(
+            &path,
+            build_edit(replica, &path, set, unset)?,
+            &fleet.roster,
+        );
+        let after = validation::fields_after(document, &edit);
+        let (before, now) = (
+            document.map(validation::fields_of).unwrap_or_default(),
+            validation::borrow_fields(&after),
+        );
+        let mut faults = settings::new_violations(path.as_str(), &before, &now);
+        faults.retain(|fault| !matches!(fault.wrong, settings::ViolationKind::Fixed { .. }));
+        faults.extend(validation::unknown_nodes(&path, &before, &now));
         if !faults.is_empty() {
-            return Err(fitting::unfit(&path, &faults));
+            return Err(validation::validation_error(&path, &faults));
         }
-        let spec = typed(path.as_str(), after).map_err(wrong)?;
+        let spec = deserialize_document(path.as_str(), after).map_err(bad_request)?;
         let draft = Self { edit: (path, edit), spec };
         if purpose == Purpose::Write {
             draft.check(fleet, name).map_err(|why| refused(format!("{CERTS}{name}: {why}")))?;
@@ -75,12 +82,12 @@ impl Draft {
 
     /// Rejects changes that affect the hosts (files, reload commands, web UI), unless the caller
     /// may modify all certificates.
-    pub(super) fn admitted(
+    pub(super) fn authorize(
         self,
         before: Option<&Spec>,
         policy: &Policy,
         caller: &Caller,
-    ) -> Answer<Self> {
+    ) -> ApiResult<Self> {
         let on_hosts = |spec: &Spec| {
             let has_effect = spec.web
                 || spec.files.folder.is_some()
@@ -89,7 +96,7 @@ impl Draft {
             has_effect.then(|| (spec.files.clone(), spec.web, spec.nodes.clone()))
         };
         if on_hosts(&self.spec) != before.and_then(on_hosts) {
-            admit(policy, caller, Verb::modify(Area::Cert).on(Resource::Cert("")))?;
+            authorize(policy, caller, Verb::modify(Area::Cert).on(Resource::Cert("")))?;
         }
         Ok(self)
     }
@@ -122,6 +129,6 @@ impl Draft {
     }
 }
 
-fn only<T>(all: &BTreeMap<Arc<str>, T>) -> Option<Value> {
+fn sole_name<T>(all: &BTreeMap<Arc<str>, T>) -> Option<Value> {
     all.keys().next().filter(|_| all.len() == 1).map(|name| Value::from(&**name))
 }

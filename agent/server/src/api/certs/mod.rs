@@ -7,6 +7,6 @@ mod accounts;
 mod ca;
 mod documents;
 mod draft;
-mod importing;
+mod import;
 mod orders;
 mod plugins;

@@ -12,23 +12,23 @@ use peerage_model::certs::{
 };
 use tokio::time::timeout;
 
-use super::documents::{failed, not_found, refused, wrong};
+use super::documents::{bad_request, failed, not_found, refused};
 use super::draft::{Draft, Purpose};
-use crate::api::failure::{member, not_written, unresolved};
-use crate::api::{Agent, Answer, List, Serve};
+use crate::api::failure::{require_membership, resolve_error, write_error};
+use crate::api::{Agent, ApiResult, List, Serve};
 
 /// Maximum number of nodes in a plan.
-const PLANNED_MAX: u32 = 10_000;
+const PLAN_NODES_MAX: u32 = 10_000;
 
 /// How long a revoke request waits for the nodes to finish.
-const REVOKED_WITHIN: Duration = Duration::from_secs(70);
+const REVOKE_TIMEOUT: Duration = Duration::from_secs(70);
 
 impl Serve<ListCerts> for Agent {
-    async fn serve(&self, _: &Caller, _: ListCerts) -> Answer<List<Cert>> {
-        let Some(office) = self.certs.office() else { return Ok(List::made(Vec::new())) };
+    async fn serve(&self, _: &Caller, _: ListCerts) -> ApiResult<List<Cert>> {
+        let Some(office) = self.certs.context() else { return Ok(List::from_vec(Vec::new())) };
         let (documents, fleet) = (self.documents(CERTS.to_owned()).await?, office.fleet());
-        let holds = fleet.holds();
-        let known = documents.into_iter().filter(|(name, _)| is_known(&fleet, name));
+        let holds = fleet.blocked_orders();
+        let known = documents.into_iter().filter(|(name, _)| is_in_catalog(&fleet, name));
         let shown = known.map(|(name, fields)| {
             let mut cert = Cert::of(&fleet, &holds, &name, fields);
             cert.instances.truncate(1);
@@ -36,13 +36,13 @@ impl Serve<ListCerts> for Agent {
         });
         let mut all: Vec<_> = shown.collect();
         all.sort_by_key(|cert| cert.until_ms);
-        Ok(List::made(all))
+        Ok(List::from_vec(all))
     }
 }
 
 impl Serve<GetCert> for Agent {
-    async fn serve(&self, _: &Caller, GetCert { name }: GetCert) -> Answer<Cert> {
-        self.shown_cert(&name).await
+    async fn serve(&self, _: &Caller, GetCert { name }: GetCert) -> ApiResult<Cert> {
+        self.cert_to_api(&name).await
     }
 }
 
@@ -51,31 +51,35 @@ impl Serve<SetCert> for Agent {
         &self,
         caller: &Caller,
         SetCert { name, fields, unset }: SetCert,
-    ) -> Answer<Cert> {
-        let (fleet, own) = (self.office()?.fleet(), name.clone());
+    ) -> ApiResult<Cert> {
+        let (fleet, own) = (self.cert_context()?.fleet(), name.clone());
         let (policy, by) = (self.sign_in.rights().policy(), caller.clone());
         let stored = self.store(caller, move |replica, _| {
             let draft = Draft::new(replica, &fleet, &own, (fields, &unset), Purpose::Write)?;
-            Ok(vec![draft.admitted(fleet.catalog.spec(&own).ok(), &policy, &by)?.edit])
+            Ok(vec![draft.authorize(fleet.catalog.spec(&own).ok(), &policy, &by)?.edit])
         });
         stored.await?;
-        self.shown_cert(&name).await
+        self.cert_to_api(&name).await
     }
 }
 
 impl Serve<PlanCert> for Agent {
-    async fn serve(&self, _: &Caller, PlanCert { name, fields, count }: PlanCert) -> Answer<Plan> {
-        if count.is_some_and(|count| count > PLANNED_MAX) {
-            return Err(wrong(format!("a plan is for at most {PLANNED_MAX} nodes")));
+    async fn serve(
+        &self,
+        _: &Caller,
+        PlanCert { name, fields, count }: PlanCert,
+    ) -> ApiResult<Plan> {
+        if count.is_some_and(|count| count > PLAN_NODES_MAX) {
+            return Err(bad_request(format!("a plan is for at most {PLAN_NODES_MAX} nodes")));
         }
-        let (fleet, membership) = (self.office()?.fleet(), member(&self.node)?);
+        let (fleet, membership) = (self.cert_context()?.fleet(), require_membership(&self.node)?);
         let (cleared, fields): (Fields, Fields) =
             fields.into_iter().partition(|(_, value)| value.is_null());
         let unset = Vec::from_iter(cleared.into_keys());
         let drafted = membership.replica.read(move |replica| {
             (Draft::new(replica, &fleet, &name, (fields, &unset), Purpose::Plan), fleet, name)
         });
-        let (draft, fleet, name) = drafted.await.map_err(not_written)?;
+        let (draft, fleet, name) = drafted.await.map_err(write_error)?;
         let spec = draft?.spec;
         let plan = tokio::task::spawn_blocking(move || fleet.plan(&name, &spec, count)).await;
         plan.map_err(|error| failed(error.to_string()))?.map_err(refused)
@@ -87,10 +91,10 @@ impl Serve<OrderCert> for Agent {
         &self,
         caller: &Caller,
         OrderCert { name, renew, on }: OrderCert,
-    ) -> Answer<Cert> {
-        let office = self.office()?;
+    ) -> ApiResult<Cert> {
+        let office = self.cert_context()?;
         let fleet = office.fleet();
-        let (spec, slots) = meant(&fleet, &name, on.as_deref())?;
+        let (spec, slots) = find_slots(&fleet, &name, on.as_deref())?;
         if spec.disable {
             return Err(refused(format!("the certificate {name} is disabled"))
                 .hint(format!("`peerage cert add {name} disable=false` turns it on")));
@@ -101,16 +105,20 @@ impl Serve<OrderCert> for Agent {
         }
         // Use a timestamp after all earlier requests, which may come from a node whose clock is
         // ahead.
-        let earlier = slots.iter().filter_map(|slot| fleet.case(slot)).map(|case| case.asked_ms());
+        let earlier = slots
+            .iter()
+            .filter_map(|slot| fleet.case(slot))
+            .map(|case| case.renewal_requested_ms());
         let at_ms = earlier.map(|at_ms| at_ms.saturating_add(1)).fold(fleet.now_ms, u64::max);
         let slot =
             Slot { name: name.clone(), node: on.and(slots.first()).and_then(|slot| slot.node) };
         let edit = slot.edit([if renew { Entry::Renew(at_ms) } else { Entry::Retry(at_ms) }]);
         self.store(caller, |_, _| Ok(vec![edit])).await?;
         if renew {
-            office.tell(&name, &format!("is renewed at the request of {}", caller.actor().who));
+            office
+                .emit_event(&name, &format!("is renewed at the request of {}", caller.actor().who));
         }
-        self.shown_cert(&name).await
+        self.cert_to_api(&name).await
     }
 }
 
@@ -119,10 +127,10 @@ impl Serve<RevokeCert> for Agent {
         &self,
         caller: &Caller,
         RevokeCert { name, reason, on }: RevokeCert,
-    ) -> Answer<Cert> {
-        let office = self.office()?;
+    ) -> ApiResult<Cert> {
+        let office = self.cert_context()?;
         let fleet = office.fleet();
-        let (spec, slots) = meant(&fleet, &name, on.as_deref())?;
+        let (spec, slots) = find_slots(&fleet, &name, on.as_deref())?;
         let revocable = slots.into_iter().filter_map(|slot| {
             let issued = fleet.catalog.record(&slot).issued.as_ref()?;
             let has_ca = match issued.source {
@@ -146,14 +154,17 @@ impl Serve<RevokeCert> for Agent {
         let edits =
             asked.iter().map(|(slot, it)| slot.edit([Entry::Revocation(it.clone())])).collect();
         self.store(caller, |_, _| Ok(edits)).await?;
-        office.tell(&name, &format!("is to be revoked at the request of {}", caller.actor().who));
+        office.emit_event(
+            &name,
+            &format!("is to be revoked at the request of {}", caller.actor().who),
+        );
         let outcomes = |fleet: &Fleet| -> Vec<_> {
             let all =
                 asked.iter().filter_map(|(slot, _)| fleet.catalog.record(slot).revocation.clone());
             all.map(|revocation| revocation.outcome).collect()
         };
-        let answered = office.until(|fleet| !outcomes(fleet).contains(&Outcome::Asked));
-        timeout(REVOKED_WITHIN, answered).await.map_err(|_| {
+        let answered = office.wait_until(|fleet| !outcomes(fleet).contains(&Outcome::Asked));
+        timeout(REVOKE_TIMEOUT, answered).await.map_err(|_| {
             failed(format!("{name} is not revoked yet"))
                 .hint("its node goes on trying while this certificate is in force")
         })?;
@@ -162,37 +173,46 @@ impl Serve<RevokeCert> for Agent {
                 return Err(failed(format!("{name} was not revoked: {why}")));
             }
         }
-        self.shown_cert(&name).await
+        self.cert_to_api(&name).await
     }
 }
 
 impl Serve<RemoveCert> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemoveCert) -> Answer<Dropped> {
+    async fn serve(&self, caller: &Caller, request: RemoveCert) -> ApiResult<Dropped> {
         self.drop_document(caller, CERTS, request.name).await
     }
 }
 
 impl Agent {
-    pub(super) async fn shown_cert(&self, name: &str) -> Answer<Cert> {
+    pub(super) async fn cert_to_api(&self, name: &str) -> ApiResult<Cert> {
         let fields = self.documents(format!("{CERTS}{name}")).await?.remove(name);
-        let fleet = self.office()?.fleet();
-        let fields = fields.filter(|_| is_known(&fleet, name));
-        Ok(Cert::of(&fleet, &fleet.holds(), name, fields.ok_or_else(|| not_found(CERTS, name))?))
+        let fleet = self.cert_context()?.fleet();
+        let fields = fields.filter(|_| is_in_catalog(&fleet, name));
+        Ok(Cert::of(
+            &fleet,
+            &fleet.blocked_orders(),
+            name,
+            fields.ok_or_else(|| not_found(CERTS, name))?,
+        ))
     }
 }
 
 /// Returns whether the catalog contains the certificate. A document from another node is readable
 /// shortly before it is on disk here, and would be shown as failing until then.
-fn is_known(fleet: &Fleet, name: &str) -> bool {
+fn is_in_catalog(fleet: &Fleet, name: &str) -> bool {
     fleet.catalog.specs.contains_key(name)
 }
 
 /// Looks up a certificate's spec and its slots: all of them, or only that of the node `on`.
-fn meant<'f>(fleet: &'f Fleet, name: &str, on: Option<&str>) -> Answer<(&'f Spec, Vec<Slot>)> {
+fn find_slots<'f>(
+    fleet: &'f Fleet,
+    name: &str,
+    on: Option<&str>,
+) -> ApiResult<(&'f Spec, Vec<Slot>)> {
     fleet.catalog.specs.get(name).ok_or_else(|| not_found(CERTS, name))?;
     let spec = fleet.catalog.spec(name).map_err(refused)?;
     let Some(on) = on else { return Ok((spec, Catalog::slots(name, spec, &fleet.roster))) };
-    let member = fleet.roster.resolve(on).map_err(|error| unresolved(&error))?;
+    let member = fleet.roster.resolve(on).map_err(|error| resolve_error(&error))?;
     if spec.shape == Shape::Shared || !spec.is_for(member, &fleet.roster) {
         return Err(refused(format!("{} has no certificate {name} of its own", member.name)));
     }

@@ -11,9 +11,9 @@ use peerage_model::certs::{Challenge, Issuer, PLUGINS, Plugin};
 use peerage_services::challenges::Claim;
 use peerage_types::address::HostName;
 
-use super::documents::{change, failed, not_found, path_of, refused, wrong};
-use crate::api::agent::to_the_end;
-use crate::api::{Agent, Answer, List, Serve};
+use super::documents::{bad_request, build_edit, failed, not_found, path_of, refused};
+use crate::api::agent::run_to_completion;
+use crate::api::{Agent, ApiResult, List, Serve};
 
 /// How long a test waits for its challenge to be visible, in seconds. DNS needs time to propagate,
 /// HTTP does not.
@@ -21,19 +21,19 @@ const DNS_SECONDS_MAX: u64 = 90;
 const HTTP_SECONDS_MAX: u64 = 3;
 
 impl Serve<ListPlugins> for Agent {
-    async fn serve(&self, caller: &Caller, _: ListPlugins) -> Answer<List<AcmePlugin>> {
+    async fn serve(&self, caller: &Caller, _: ListPlugins) -> ApiResult<List<AcmePlugin>> {
         let all =
-            if self.certs.office().is_some() { self.plugins(caller).await? } else { Vec::new() };
-        Ok(List::made(all))
+            if self.certs.context().is_some() { self.plugins(caller).await? } else { Vec::new() };
+        Ok(List::from_vec(all))
     }
 }
 
 impl Serve<SetPlugin> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetPlugin) -> Answer<AcmePlugin> {
+    async fn serve(&self, caller: &Caller, request: SetPlugin) -> ApiResult<AcmePlugin> {
         let SetPlugin { name, fields, unset } = request;
         let path = path_of(PLUGINS, &name)?;
         let stored = self.store(caller, move |replica, _| {
-            Ok(vec![(path.clone(), change(replica, &path, fields, &unset)?)])
+            Ok(vec![(path.clone(), build_edit(replica, &path, fields, &unset)?)])
         });
         stored.await?;
         let shown = self.plugins(caller).await?.into_iter().find(|plugin| plugin.name == name);
@@ -46,17 +46,19 @@ impl Serve<TestPlugin> for Agent {
         &self,
         _: &Caller,
         TestPlugin { name, domain }: TestPlugin,
-    ) -> Answer<PluginTest> {
-        let (office, domain) = (self.office()?, domain.trim_end_matches('.').to_ascii_lowercase());
+    ) -> ApiResult<PluginTest> {
+        let (office, domain) =
+            (self.cert_context()?, domain.trim_end_matches('.').to_ascii_lowercase());
         let catalog = office.fleet().catalog;
         catalog.plugins.get(name.as_str()).ok_or_else(|| not_found(PLUGINS, &name))?;
         let plugin = catalog.plugin(&name).map_err(refused)?;
         let host = domain.strip_prefix("*.").filter(|_| plugin.is_dns()).unwrap_or(&domain);
         if host.parse::<std::net::IpAddr>().is_err() {
-            host.parse::<HostName>().map_err(|error| wrong(format!("{domain:.80}: {error}")))?;
+            host.parse::<HostName>()
+                .map_err(|error| bad_request(format!("{domain:.80}: {error}")))?;
         }
         let most = if plugin.is_dns() { DNS_SECONDS_MAX } else { HTTP_SECONDS_MAX };
-        let patience =
+        let check_timeout =
             Duration::from_secs(most.min(plugin.validation_delay + plugin.self_check_timeout));
         let random = || BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>());
         let challenges = [Challenge { name: domain.clone(), token: random() }];
@@ -67,10 +69,10 @@ impl Serve<TestPlugin> for Agent {
             account_url: String::new(),
             caa_identities: Vec::new(),
         };
-        to_the_end(async move {
+        run_to_completion(async move {
             let proof = office.prover.open(claim).await.map_err(failed)?;
             let findings = match proof.publish(&challenges).await {
-                Ok(()) => Ok(proof.check(&challenges, patience).await),
+                Ok(()) => Ok(proof.check(&challenges, check_timeout).await),
                 Err(why) => Err(failed(why)),
             };
             proof.withdraw(&challenges).await;
@@ -83,16 +85,16 @@ impl Serve<TestPlugin> for Agent {
 }
 
 impl Serve<RemovePlugin> for Agent {
-    async fn serve(&self, caller: &Caller, request: RemovePlugin) -> Answer<Dropped> {
+    async fn serve(&self, caller: &Caller, request: RemovePlugin) -> ApiResult<Dropped> {
         self.drop_document(caller, PLUGINS, request.name).await
     }
 }
 
 impl Agent {
-    async fn plugins(&self, caller: &Caller) -> Answer<Vec<AcmePlugin>> {
+    async fn plugins(&self, caller: &Caller) -> ApiResult<Vec<AcmePlugin>> {
         let documents = self.documents(PLUGINS.to_owned()).await?;
-        let catalog = self.office()?.fleet().catalog;
-        let sight = self.sight(caller);
+        let catalog = self.cert_context()?.fleet().catalog;
+        let sight = self.visibility(caller);
         let shown = documents.into_iter().map(|(name, fields)| {
             let uses = |cert: &String| {
                 let issuer = catalog.spec(cert).map(|spec| &spec.issuer);

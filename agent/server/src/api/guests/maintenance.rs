@@ -12,44 +12,49 @@ use peerage_types::id::NodeId;
 use serde::Serialize;
 use serde_json::json;
 
-use super::steering::checked;
-use crate::api::agent::to_the_end;
-use crate::api::failure::member;
-use crate::api::rights::admit;
-use crate::api::{Agent, Answer, Happening, Serve, commit};
+use super::actions::validate_timeout;
+use crate::api::agent::run_to_completion;
+use crate::api::failure::require_membership;
+use crate::api::rights::authorize;
+use crate::api::{Agent, ApiResult, FeedEvent, Serve, commit};
 
 impl Serve<DrainNode> for Agent {
-    async fn serve(&self, caller: &Caller, request: DrainNode) -> Answer<DrainReport> {
-        let (membership, node, timeout) =
-            (member(&self.node)?, self.id_of(&request.node)?, checked(request.timeout)?);
+    async fn serve(&self, caller: &Caller, request: DrainNode) -> ApiResult<DrainReport> {
+        let (membership, node, timeout) = (
+            require_membership(&self.node)?,
+            self.resolve_node_id(&request.node)?,
+            validate_timeout(request.timeout)?,
+        );
         if request.mark_only {
             let before = self.marks().maintenance(&node).cloned();
             let phase = before.as_ref().map_or(Phase::Marked, |before| before.phase);
             let maintenance = Maintenance::in_phase(
                 before,
                 phase,
-                (&self.who(caller), &request.reason),
+                (&self.caller_label(caller), &request.reason),
                 self.now_ms(),
             );
-            return self.mark(caller, node, Some(maintenance), request.dry_run).await;
+            return self
+                .set_maintenance_mark(caller, node, Some(maintenance), request.dry_run)
+                .await;
         }
         if node != membership.me {
-            return self.ask_of(caller, node, "drain", &request).await;
+            return self.forward_to_node(caller, node, "drain", &request).await;
         }
         let drains = self.guests.drains.clone();
-        let plan = self.admit_steps(caller, drains.plan_drain(&membership).await)?;
+        let plan = self.authorize_plan(caller, drains.plan_drain(&membership).await)?;
         if request.dry_run {
             return Ok(plan);
         }
         let drain = Drain {
             membership,
             actor: caller.actor(),
-            by: self.who(caller),
+            by: self.caller_label(caller),
             reason: request.reason,
             timeout,
         };
         let (agent, detach) = (self.clone(), request.detach);
-        to_the_end(async move {
+        run_to_completion(async move {
             let turn = drains.begin(&drain).await?;
             let shown = DrainReport {
                 maintenance: agent.marks().maintenance(&node).cloned(),
@@ -63,23 +68,24 @@ impl Serve<DrainNode> for Agent {
 }
 
 impl Serve<ResumeNode> for Agent {
-    async fn serve(&self, caller: &Caller, request: ResumeNode) -> Answer<DrainReport> {
-        let (membership, node) = (member(&self.node)?, self.id_of(&request.node)?);
+    async fn serve(&self, caller: &Caller, request: ResumeNode) -> ApiResult<DrainReport> {
+        let (membership, node) =
+            (require_membership(&self.node)?, self.resolve_node_id(&request.node)?);
         if request.mark_only {
-            return self.mark(caller, node, None, request.dry_run).await;
+            return self.set_maintenance_mark(caller, node, None, request.dry_run).await;
         }
         if node != membership.me {
-            return self.ask_of(caller, node, "resume", &request).await;
+            return self.forward_to_node(caller, node, "resume", &request).await;
         }
         let drains = self.guests.drains.clone();
-        let plan = self.admit_steps(caller, drains.plan_resume(&membership))?;
+        let plan = self.authorize_plan(caller, drains.plan_resume(&membership))?;
         if request.dry_run {
             return Ok(plan);
         }
         let drain = Drain {
             membership,
             actor: caller.actor(),
-            by: self.who(caller),
+            by: self.caller_label(caller),
             reason: String::new(),
             timeout: None,
         };
@@ -91,15 +97,15 @@ impl Serve<ResumeNode> for Agent {
 impl Agent {
     /// Checks that the caller may start and stop every guest that the plan affects, and omits other
     /// steps that the caller may not see.
-    fn admit_steps(&self, caller: &Caller, mut plan: DrainReport) -> Answer<DrainReport> {
+    fn authorize_plan(&self, caller: &Caller, mut plan: DrainReport) -> ApiResult<DrainReport> {
         let (policy, node) = (self.sign_in.rights().policy(), plan.node.clone());
         let may = |verb: Verb, step: &DrainStep| {
-            admit(
+            authorize(
                 &policy,
                 caller,
                 verb.on(Resource::Guest {
                     node: &node,
-                    engine: step.engine.word(),
+                    engine: step.engine.as_str(),
                     key: &step.key,
                 }),
             )
@@ -109,43 +115,48 @@ impl Agent {
         for step in plan.steps.iter().filter(|step| is_planned(step)) {
             may(Verb::POWER, step).map_err(|error| match may_see(step) {
                 true => error,
-                false => ApiError::new(ErrorCode::Forbidden, format!("that takes guest.power on all guests of {node}"))
-                    .hint(format!("have the role GuestOperator granted on /nodes/{node}, or only set or \
-                         clear the maintenance mark")),
+                false => ApiError::new(
+                    ErrorCode::Forbidden,
+                    format!("that takes guest.power on all guests of {node}"),
+                )
+                .hint(format!(
+                    "have the role GuestOperator granted on /nodes/{node}, or only set or \
+                         clear the maintenance mark"
+                )),
             })?;
         }
         plan.steps.retain(|step| is_planned(step) || may_see(step));
         Ok(plan)
     }
 
-    async fn ask_of(
+    async fn forward_to_node(
         &self,
         caller: &Caller,
         node: NodeId,
-        deed: &str,
+        action: &str,
         request: &(impl Serialize + Sync),
-    ) -> Answer<DrainReport> {
+    ) -> ApiResult<DrainReport> {
         let mut body = json!(request);
         body.as_object_mut().map(|fields| fields.remove("node"));
-        let there = self.reach(caller, node).await.map_err(|error| match error.code {
-            ErrorCode::NodeUnreachable => {
-                error.hint("--mark-only sets or clears the maintenance mark without contacting the node")
-            }
+        let there = self.call_by_id(caller, node).await.map_err(|error| match error.code {
+            ErrorCode::NodeUnreachable => error.hint(
+                "--mark-only sets or clears the maintenance mark without contacting the node",
+            ),
             _ => error,
         });
-        let report = there?.post(&format!("members/{node}/{deed}"), &body).await?;
+        let report = there?.post(&format!("members/{node}/{action}"), &body).await?;
         self.guests.refresh(node);
         Ok(report)
     }
 
     /// Sets or clears a node's maintenance mark without touching its guests.
-    async fn mark(
+    async fn set_maintenance_mark(
         &self,
         caller: &Caller,
         node: NodeId,
         mark: Option<Maintenance>,
         dry_run: bool,
-    ) -> Answer<DrainReport> {
+    ) -> ApiResult<DrainReport> {
         let (name, marks) = (self.name_of(&node), self.marks());
         let forgotten =
             marks.stopped(&node).iter().filter(|_| mark.is_none()).map(|stopped| DrainStep {
@@ -160,15 +171,19 @@ impl Agent {
             let edit =
                 mark.as_ref().map_or_else(|| Maintenance::end(&node), |mark| mark.edit(&node));
             let decision = move |_: &Replica, _: &Views, _: &_| Ok(vec![edit]);
-            commit::transact(&self.node, &self.sight(caller), Wait::Local, None, decision).await?;
+            commit::transact(&self.node, &self.visibility(caller), Wait::Local, None, decision)
+                .await?;
             let words =
                 if mark.is_some() { "is in maintenance (marked)" } else { "is out of maintenance" };
-            let message = format!("{name} {words}, by {}", self.who(caller));
+            let message = format!("{name} {words}, by {}", self.caller_label(caller));
             self.node
-                .happenings()
-                .tell(Happening::here("maintenance", &name, message), self.now_ms());
+                .events()
+                .publish(FeedEvent::local("maintenance", &name, message), self.now_ms());
         }
         let maintenance = self.marks().maintenance(&node).cloned();
-        self.admit_steps(caller, DrainReport { node: name, maintenance, steps, unseen: Vec::new() })
+        self.authorize_plan(
+            caller,
+            DrainReport { node: name, maintenance, steps, unseen: Vec::new() },
+        )
     }
 }

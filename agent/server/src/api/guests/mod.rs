@@ -1,6 +1,6 @@
 //! The operations on guests, tags and maintenance.
 
-mod looking;
+mod actions;
 mod maintenance;
-mod steering;
+mod query;
 mod tree;

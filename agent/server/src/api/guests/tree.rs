@@ -10,17 +10,17 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Area, Caller, Policy, Resource, Verb, decide};
 use peerage_model::guests::{
-    self as rules, GuestKey, Health, Load, Marks, SourceStatus, State, hosts,
+    self as rules, GuestKey, Health, Labels, Load, SourceStatus, State, hosts,
 };
-use peerage_services::guests::Seen;
+use peerage_services::guests::NodeGuests;
 use peerage_types::id::NodeId;
 
-use crate::api::{Agent, Answer, members};
+use crate::api::{Agent, ApiResult, members};
 
 const AUDIT: Verb = Verb::audit(Area::Guest);
 
 /// A node of the tree, without its guests.
-pub(super) struct Stem {
+pub(super) struct TreeNode {
     pub(super) id: NodeId,
     name: String,
     state: MemberState,
@@ -30,19 +30,19 @@ impl Agent {
     /// Returns the nodes that can match `target`, with their guests. Waits at most one second for
     /// inventories.
     pub(super) async fn tree(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
-        let stems = self.stems(target);
-        let seen = self.guests.survey(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>()).await;
+        let stems = self.matching_nodes(target);
+        let seen = self.guests.fetch(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>()).await;
         self.branches(caller, target, stems, &seen)
     }
 
     /// Returns the tree immediately, from cached inventories. Missing ones trigger a change
     /// notification when they arrive.
-    pub fn tree_now(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
+    pub fn cached_tree(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
         if !decide(&self.sign_in.rights().policy(), caller, AUDIT.on(Resource::Anywhere)).allows() {
             return Vec::new();
         }
-        let stems = self.stems(target);
-        let seen = self.guests.glance(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>());
+        let stems = self.matching_nodes(target);
+        let seen = self.guests.cached(&stems.iter().map(|stem| stem.id).collect::<Vec<_>>());
         self.branches(caller, target, stems, &seen)
     }
 
@@ -50,10 +50,10 @@ impl Agent {
     ///
     /// # Errors
     /// The selector is malformed or names an unknown node.
-    pub(super) fn target(&self, text: &str) -> Answer<Target> {
+    pub(super) fn parse_selector(&self, text: &str) -> ApiResult<Target> {
         let target =
             Target::of_guests(text).map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
-        let all = self.stems(&Target::default());
+        let all = self.matching_nodes(&Target::default());
         let is_known = |name: &String| {
             all.iter().any(|it| it.name.to_lowercase() == *name || it.id.to_string() == *name)
         };
@@ -64,27 +64,28 @@ impl Agent {
         })
     }
 
-    pub(super) fn stems(&self, target: &Target) -> Vec<Stem> {
+    pub(super) fn matching_nodes(&self, target: &Target) -> Vec<TreeNode> {
         let me = self.node.id();
-        let mut stems = vec![Stem { id: me, name: self.node.name(), state: MemberState::Alive }];
+        let mut stems =
+            vec![TreeNode { id: me, name: self.node.name(), state: MemberState::Alive }];
         let marks = self.marks();
         if let Some(membership) = self.node.membership() {
-            let (roster, standings) = (membership.roster(), membership.members.standings());
+            let (roster, standings) = (membership.roster(), membership.members.statuses());
             stems.extend(roster.current().filter(|member| member.id != me).map(|member| {
                 let state = standings
                     .get(&member.id)
-                    .map_or(MemberState::Suspect, |it| members::shown(it.state));
-                Stem { id: member.id, name: member.name.clone(), state }
+                    .map_or(MemberState::Suspect, |it| members::state_to_api(it.state));
+                TreeNode { id: member.id, name: member.name.clone(), state }
             }));
         }
         stems.retain(|stem| {
-            target.may_pick_on(&stem.name, &stem.id.to_string(), marks.tags_of_node(&stem.id))
+            target.may_match_node(&stem.name, &stem.id.to_string(), marks.tags_of_node(&stem.id))
         });
         stems.sort_by(|a, b| a.name.cmp(&b.name));
         stems
     }
 
-    pub(super) fn marks(&self) -> std::sync::Arc<Marks> {
+    pub(super) fn marks(&self) -> std::sync::Arc<Labels> {
         self.node.membership().map(|membership| membership.marks()).unwrap_or_default()
     }
 
@@ -92,34 +93,38 @@ impl Agent {
         &self,
         caller: &Caller,
         target: &Target,
-        stems: Vec<Stem>,
-        seen: &BTreeMap<NodeId, Seen>,
+        stems: Vec<TreeNode>,
+        seen: &BTreeMap<NodeId, NodeGuests>,
     ) -> Vec<Branch> {
-        let known = self.guests.known();
+        let known = self.guests.known_inventories();
         let hosts =
             hosts(&known.iter().map(|(node, inventory)| (*node, &**inventory)).collect::<Vec<_>>());
         let (policy, marks, now_ms) = (self.sign_in.rights().policy(), self.marks(), self.now_ms());
-        let drawing =
-            Drawing { policy: &policy, caller, target, marks: &marks, hosts: &hosts, now_ms };
-        stems.into_iter().filter_map(|stem| drawing.branch(seen.get(&stem.id), stem)).collect()
+        let builder =
+            TreeBuilder { policy: &policy, caller, target, marks: &marks, hosts: &hosts, now_ms };
+        stems.into_iter().filter_map(|stem| builder.branch(seen.get(&stem.id), stem)).collect()
     }
 }
 
 /// The context for building the branches of one response.
-struct Drawing<'d> {
+struct TreeBuilder<'d> {
     policy: &'d Policy,
     caller: &'d Caller,
     target: &'d Target,
-    marks: &'d Marks,
+    marks: &'d Labels,
     /// For each member that runs as a guest: its host node and its guest key.
     hosts: &'d BTreeMap<NodeId, (NodeId, GuestKey)>,
     now_ms: u64,
 }
 
-impl Drawing<'_> {
+impl TreeBuilder<'_> {
     /// Builds a node's branch. Returns `None` if the caller may audit neither the whole node nor
     /// any of its guests.
-    fn branch(&self, seen: Option<&Seen>, Stem { id: node, name, state }: Stem) -> Option<Branch> {
+    fn branch(
+        &self,
+        seen: Option<&NodeGuests>,
+        TreeNode { id: node, name, state }: TreeNode,
+    ) -> Option<Branch> {
         let (id, age) = (node.to_string(), seen.and_then(|seen| seen.age));
         let host = self
             .hosts
@@ -143,7 +148,9 @@ impl Drawing<'_> {
         };
         let sees_all =
             decide(self.policy, self.caller, AUDIT.on(Resource::Node(&branch.id))).allows();
-        let Some(Seen { inventory, loads, .. }) = seen else { return sees_all.then_some(branch) };
+        let Some(NodeGuests { inventory, loads, .. }) = seen else {
+            return sees_all.then_some(branch);
+        };
         let inside: Vec<_> = self.hosts.iter().filter(|(_, (host, _))| *host == node).collect();
         let (mut guests, mut sources) = (Vec::new(), Vec::new());
         for (at, guest) in inventory.guests.iter().enumerate() {
@@ -162,7 +169,7 @@ impl Drawing<'_> {
             shown.member = member.map(|(member, _)| self.policy.roster.name_of(member));
             let given = self.marks.tags_of_guest(&node, guest.engine, guest.key());
             shown.tags.extend(given.iter().filter(|tag| !guest.tags.contains(tag)).cloned());
-            if self.target.picks(&shown) {
+            if self.target.matches(&shown) {
                 guests.push(shown);
             }
         }
@@ -229,7 +236,7 @@ impl Drawing<'_> {
         decide(
             self.policy,
             self.caller,
-            AUDIT.on(Resource::Guest { node, engine: engine.word(), key }),
+            AUDIT.on(Resource::Guest { node, engine: engine.as_str(), key }),
         )
         .allows()
     }

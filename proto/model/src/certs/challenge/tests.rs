@@ -1,24 +1,24 @@
-use peerage_types::codec::golden::{Sample, holds};
+use peerage_types::codec::golden::{Sample, assert_golden};
 
 use super::*;
 
 #[test]
-fn a_token_cannot_hold_a_path_or_markup() {
+fn token_cannot_contain_a_path_or_markup() {
     assert!(is_token("evaGxfADs6pSRb2LAv9IZf17Dt3juxGJ-PCt92wr_oA"));
     for text in ["", "..", "a/b", "<b>", "a=", "a%2f", "é", &"a".repeat(256)] {
         assert!(!is_token(text), "{text}");
-        assert!(Question::decode(&lease(text).encode()).is_err(), "{text}");
+        assert!(ChallengeRequest::decode(&lease(text).encode()).is_err(), "{text}");
     }
 }
 
 #[test]
-fn the_txt_value_is_the_hash_of_the_key_authorization() {
+fn txt_value_is_hash_of_key_authorization() {
     assert_eq!(key_authorization("token", "print"), "token.print");
     assert_eq!(txt_value("token", "print"), "geGXac0jpnr_GBoGGXIb8nnygzls1TYLC3imeqgZSLw");
 }
 
 #[test]
-fn questions_and_replies_keep_their_bytes() {
+fn requests_and_replies_match_golden_file() {
     let claim = Claim {
         plugin: "web".into(),
         names: vec!["a.test".into()],
@@ -27,55 +27,69 @@ fn questions_and_replies_keep_their_bytes() {
         caa_identities: vec!["ca.test".into()],
     };
     let challenges = vec![Challenge { name: "a.test".into(), token: "token".into() }];
-    let question = |name, value| Sample::of(name, value, Question::encode, Question::decode);
+    let question =
+        |name, value| Sample::of(name, value, ChallengeRequest::encode, ChallengeRequest::decode);
     let reply = |name, value| Sample::of(name, value, Reply::encode, Reply::decode);
     let samples = [
         question("lease", lease("token")),
         question(
             "withdraw",
-            Question::Withdraw { plugin: "web".into(), tokens: vec!["token".into()] },
+            ChallengeRequest::Withdraw { plugin: "web".into(), tokens: vec!["token".into()] },
         ),
-        question("close", Question::Close(7)),
-        question("check", Question::Check { claim, challenges }),
+        question("close", ChallengeRequest::Close(7)),
+        question("check", ChallengeRequest::Check { claim, challenges }),
         reply("done", Reply::Done),
         reply("refused", Reply::Refused("why".into())),
-        reply("seen", Reply::Seen(vec![sighting(Some("why"))])),
+        reply("seen", Reply::Seen(vec![observation(Some("why"))])),
     ];
-    holds(include_str!("golden.txt"), &samples);
+    assert_golden(include_str!("golden.txt"), &samples);
 }
 
 #[test]
-fn the_words_of_a_peer_are_bounded_and_its_faults_come_first() {
-    let mut many = vec![sighting(None); 2 * FINDINGS_MAX];
-    many.push(sighting(Some(&"\u{1b}x".repeat(9999))));
+fn peer_reply_is_bounded_with_failures_first() {
+    let mut many = vec![observation(None); 2 * FINDINGS_MAX];
+    many.push(observation(Some(&"\u{1b}x".repeat(9999))));
     let Ok(Reply::Seen(read)) = Reply::decode(&Reply::Seen(many).encode()) else { panic!() };
     assert_eq!(read.len(), FINDINGS_MAX);
-    assert_eq!(read[0].fault.as_deref(), Some(cut(&" x".repeat(9999))));
+    assert_eq!(read[0].fault.as_deref(), Some(truncate_message(&" x".repeat(9999))));
 }
 
 #[test]
 fn the_longest_reply_fits_a_frame() {
     let long = "x".repeat(9999);
-    let one = Sighting { name: long.clone(), target: long.clone(), ..sighting(Some(&long)) };
+    let one = ChallengeObservation {
+        name: long.clone(),
+        target: long.clone(),
+        ..observation(Some(&long))
+    };
     let reply = Reply::Seen(vec![one; 2 * FINDINGS_MAX]).bounded();
     assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
 }
 
 #[test]
-fn a_missing_route_is_a_fault_only_if_no_other_node_could_look() {
-    let mut seen = vec![("a".into(), Sighting { is_blind: true, ..sighting(Some("no route")) })];
+fn missing_route_fails_only_if_no_node_can_reach() {
+    let mut seen = vec![(
+        "a".into(),
+        ChallengeObservation { is_blind: true, ..observation(Some("no route")) },
+    )];
     assert!(findings(&seen)[0].fault.is_some());
-    seen.push(("b".into(), sighting(None)));
+    seen.push(("b".into(), observation(None)));
     let first = findings(&seen).remove(0);
     assert_eq!((first.target.as_str(), first.fault), ("CAA (no route)", None));
 }
 
-fn lease(token: &str) -> Question {
+fn lease(token: &str) -> ChallengeRequest {
     let (hosts, tokens) = (vec!["a.test".into()], vec![token.into()]);
-    Question::Lease { id: 7, plugin: "web".into(), hosts, thumbprint: "print".into(), tokens }
+    ChallengeRequest::Lease {
+        id: 7,
+        plugin: "web".into(),
+        hosts,
+        thumbprint: "print".into(),
+        tokens,
+    }
 }
 
-fn sighting(fault: Option<&str>) -> Sighting {
+fn observation(fault: Option<&str>) -> ChallengeObservation {
     let fault = fault.map(str::to_owned);
-    Sighting { name: "a.test".into(), target: "CAA".into(), fault, is_blind: false }
+    ChallengeObservation { name: "a.test".into(), target: "CAA".into(), fault, is_blind: false }
 }

@@ -1,6 +1,6 @@
 //! Schemas of ACME accounts and challenge plugins (RFC 8555).
 
-use super::super::form::{CERTIFICATES, EMAIL, FOLDER, HOST, ID, LINE, SECRET, SOCKET, URL};
+use super::super::format::{CERTIFICATES, DIRECTORY, EMAIL, HOST, ID, LINE, SECRET, SOCKET, URL};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const ACCOUNTS: Section = Section {
@@ -74,7 +74,7 @@ pub(super) const ACCOUNTS: Section = Section {
             "Whether the account is closed; peerage writes it",
             "帳戶是否已停用；由 peerage 寫入",
         )
-        .or("false"),
+        .with_default("false"),
         COMMENT,
     ],
     types: &[],
@@ -94,14 +94,14 @@ pub(super) const PLUGINS: Section = Section {
             "Whether the self-check must pass before validation is requested",
             "詢問憑證機構前是否須通過預檢",
         )
-        .or("warn"),
+        .with_default("warn"),
         Rule::new(
             "self-check-timeout",
             Kind::Whole(0, 3600),
             "How long the self-check is retried, in seconds",
             "預檢重試的秒數",
         )
-        .or("60"),
+        .with_default("60"),
         Rule::new(
             "resolvers",
             Kind::List(&Kind::Text(SOCKET)),
@@ -152,11 +152,11 @@ const TYPES: &[Type] = &[
 
 const HTTP: &[Rule] =
     &[Rule::new("port", PORT, "The port that the CA connects to", "憑證機構連線的連接埠")
-        .or("80")];
+        .with_default("80")];
 
 const WEBROOT: &[Rule] = &[Rule::new(
     "path",
-    Kind::Text(FOLDER),
+    Kind::Text(DIRECTORY),
     "The directory that contains .well-known; helper.toml must list it",
     "位於 .well-known 上層的資料夾；須列於 helper.toml",
 )
@@ -168,11 +168,11 @@ const PROXY: &[Rule] = &[Rule::new(
     "The address that the proxy forwards requests to",
     "代理伺服器轉送請求的位址",
 )
-.or("127.0.0.1:4780")];
+.with_default("127.0.0.1:4780")];
 
 const RFC2136: &[Rule] = &[
     Rule::new("server", Kind::Text(HOST), "The primary name server", "主要名稱伺服器").required(),
-    Rule::new("server-port", PORT, "Its port", "連接埠").or("53"),
+    Rule::new("server-port", PORT, "Its port", "連接埠").with_default("53"),
     Rule::new("key-name", Kind::Text(LINE), "The name of the TSIG key", "TSIG 金鑰名稱").required(),
     Rule::new(
         "key-algorithm",
@@ -180,7 +180,7 @@ const RFC2136: &[Rule] = &[
         "Its algorithm",
         "演算法",
     )
-    .or("hmac-sha256"),
+    .with_default("hmac-sha256"),
     Rule::new("key", Kind::Text(SECRET), "The key, in base64", "金鑰（base64）")
         .required()
         .secret(),
@@ -211,7 +211,7 @@ const DNS: &[Rule] = &[
     .required(),
     DATA,
     ALIAS,
-    DELAY.or("30"),
+    DELAY.with_default("30"),
 ];
 
 const DATA: Rule = Rule::new(
@@ -235,4 +235,4 @@ const DELAY: Rule = Rule::new(
     "Delay before validation is requested, in seconds",
     "驗證前等待的秒數",
 )
-.or("0");
+.with_default("0");

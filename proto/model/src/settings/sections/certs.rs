@@ -1,7 +1,7 @@
 //! Schemas of certificates and of the cluster's internal CA.
 
-use super::super::form::{
-    CERT_FOLDER, CERT_NAME, CERTIFICATES, COMMAND, ENDPOINT, ID, LINE, MODE, SECRET, SUBTREE,
+use super::super::format::{
+    CERT_DIRECTORY, CERT_NAME, CERTIFICATES, COMMAND, ENDPOINT, ID, LINE, MODE, SECRET, SUBTREE,
 };
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help, of_type};
 
@@ -22,7 +22,7 @@ pub(super) const CERTS: Section = Section {
             "One for each node, one for all, or one for the addresses of each node",
             "每個節點一張、共用一張，或依節點位址各一張",
         )
-        .or("node"),
+        .with_default("node"),
         NODES,
         Rule::new(
             "key-type",
@@ -30,10 +30,10 @@ pub(super) const CERTS: Section = Section {
             "The type of its key",
             "金鑰類型",
         )
-        .or("p256"),
+        .with_default("p256"),
         Rule::new(
             "folder",
-            Kind::Text(CERT_FOLDER),
+            Kind::Text(CERT_DIRECTORY),
             "The directory for its files; helper.toml must allow secrets there",
             "存放檔案的資料夾；須經 helper.toml 允許存放機密",
         ),
@@ -49,14 +49,15 @@ pub(super) const CERTS: Section = Section {
             "The group of the files; root if unset",
             "檔案群組；未設定時為 root",
         ),
-        Rule::new("mode", Kind::Text(MODE), "The file mode of the key", "金鑰檔案的權限").or("0600"),
+        Rule::new("mode", Kind::Text(MODE), "The file mode of the key", "金鑰檔案的權限")
+            .with_default("0600"),
         Rule::new(
             "adopt",
             Kind::Switch,
             "Whether to replace files that peerage did not write",
             "是否取代非 peerage 寫入的檔案",
         )
-        .or("false"),
+        .with_default("false"),
         Rule::new(
             "reload",
             Kind::Text(COMMAND),
@@ -75,32 +76,27 @@ pub(super) const CERTS: Section = Section {
             "Whether the web UI of its nodes uses it",
             "節點的網頁是否使用此憑證",
         )
-        .or("false"),
+        .with_default("false"),
         Rule::new(
             "takeover",
             Kind::Whole(1, 86_400),
             "Seconds until another node takes over from an offline node",
             "節點離線多少秒後由其他節點接手",
         )
-        .or("120"),
+        .with_default("120"),
         Rule::new(
             "retry",
             Kind::Whole(1, 86_400),
             "The retry delay after a failure, in seconds; it grows tenfold each time",
             "失敗後等待的秒數；每次增為十倍",
         )
-        .or("60"),
+        .with_default("60"),
         DISABLE,
         COMMENT,
     ],
     types: &[
         of_type("acme", "Issued by an ACME CA", "由 ACME 憑證機構簽發", &[ACME]),
-        of_type(
-            "internal",
-            "Issued by the internal CA",
-            "由資料中心的憑證機構簽發",
-            &[INTERNAL],
-        ),
+        of_type("internal", "Issued by the internal CA", "由資料中心的憑證機構簽發", &[INTERNAL]),
         of_type("manual", "Imported, and not renewed", "匯入且不自動更新", &[]),
     ],
 };
@@ -122,7 +118,7 @@ const INTERNAL: &[Rule] = &[Rule::new(
     "How long a certificate is valid, in seconds",
     "憑證有效秒數",
 )
-.or("604800")];
+.with_default("604800")];
 
 pub(super) const CA: Section = Section {
     name: "ca",
@@ -132,7 +128,8 @@ pub(super) const CA: Section = Section {
     ),
     id: None,
     fields: &[
-        Rule::new("certificate", Kind::Text(CERTIFICATES), "The root certificate", "根憑證").required(),
+        Rule::new("certificate", Kind::Text(CERTIFICATES), "The root certificate", "根憑證")
+            .required(),
         Rule::new("key", Kind::Text(SECRET), "Its key", "根憑證的金鑰").required().secret(),
         Rule::new(
             "next-certificate",

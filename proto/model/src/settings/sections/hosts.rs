@@ -1,6 +1,6 @@
 //! Schemas of basic host configuration: host names, NTP and trusted CAs.
 
-use super::super::form::{CERTIFICATES, HOST, ID, IP, TIME_ZONE};
+use super::super::format::{CERTIFICATES, HOST, ID, IP, TIME_ZONE};
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help};
 
 pub(super) const HOSTS: Section = Section {
@@ -17,7 +17,7 @@ pub(super) const HOSTS: Section = Section {
             "List the members with their current addresses",
             "列出成員目前的位址",
         )
-        .or("true"),
+        .with_default("true"),
         Rule::new(
             "domain",
             Kind::Text(HOST),
@@ -36,14 +36,14 @@ pub(super) const HOSTS: Section = Section {
             "Add the members' host keys to SSH's known hosts",
             "將成員的主機金鑰提供給 SSH",
         )
-        .or("false"),
+        .with_default("false"),
         Rule::new(
             "nftables",
             Kind::Switch,
             "Keep the members' addresses in nftables sets",
             "將成員的位址放入 nftables 集合",
         )
-        .or("false"),
+        .with_default("false"),
         NODES,
         DISABLE,
         COMMENT,
@@ -56,12 +56,7 @@ pub(super) const TIME: Section = Section {
     help: help("NTP servers and the time zone", "時間伺服器與時區"),
     id: None,
     fields: &[
-        Rule::new(
-            "servers",
-            Kind::List(&Kind::Text(HOST)),
-            "The NTP servers",
-            "時間伺服器（NTP）",
-        ),
+        Rule::new("servers", Kind::List(&Kind::Text(HOST)), "The NTP servers", "時間伺服器（NTP）"),
         Rule::new(
             "fallback",
             Kind::List(&Kind::Text(HOST)),

@@ -1,6 +1,6 @@
 //! Schema of the metric servers that nodes report to.
 
-use super::super::form::{FOLDER, HOST, ID, LINE, SECRET};
+use super::super::format::{DIRECTORY, HOST, ID, LINE, SECRET};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const METRICS: Section = Section {
@@ -14,7 +14,7 @@ pub(super) const METRICS: Section = Section {
             "How often each node sends, in seconds",
             "各節點傳送的間隔（秒）",
         )
-        .or("10"),
+        .with_default("10"),
         NODES,
         DISABLE,
         COMMENT,
@@ -36,37 +36,33 @@ const TYPES: &[Type] = &[
 const SERVER: &[Rule] = &[Rule::new("server", Kind::Text(HOST), "The server", "伺服器").required()];
 
 const GRAPHITE: &[Rule] = &[
-    Rule::new("port", PORT, "The port", "連接埠").or("2003"),
-    Rule::new("proto", Kind::Choice(&["udp", "tcp"]), "The protocol", "通訊協定").or("udp"),
-    Rule::new(
-        "path",
-        Kind::Text(LINE),
-        "The prefix of the metric names",
-        "指標名稱的開頭",
-    )
-    .or("peerage"),
+    Rule::new("port", PORT, "The port", "連接埠").with_default("2003"),
+    Rule::new("proto", Kind::Choice(&["udp", "tcp"]), "The protocol", "通訊協定")
+        .with_default("udp"),
+    Rule::new("path", Kind::Text(LINE), "The prefix of the metric names", "指標名稱的開頭")
+        .with_default("peerage"),
     Rule::new(
         "timeout",
         Kind::Whole(1, 600),
         "The connection timeout, in seconds",
         "連線逾時（秒）",
     )
-    .or("1"),
+    .with_default("1"),
     Rule::new(
         "mtu",
         Kind::Whole(512, 65_536),
         "The maximum UDP packet size, in bytes",
         "UDP 最大封包（位元組）",
     )
-    .or("1500"),
+    .with_default("1500"),
 ];
 
 const INFLUXDB: &[Rule] = &[
     Rule::new("port", PORT, "The port", "連接埠").required(),
     Rule::new("influxdbproto", Kind::Choice(&["udp", "http", "https"]), "The protocol", "通訊協定")
-        .or("udp"),
-    Rule::new("organization", Kind::Text(LINE), "The organization", "組織").or("peerage"),
-    Rule::new("bucket", Kind::Text(LINE), "The bucket", "儲存區").or("peerage"),
+        .with_default("udp"),
+    Rule::new("organization", Kind::Text(LINE), "The organization", "組織").with_default("peerage"),
+    Rule::new("bucket", Kind::Text(LINE), "The bucket", "儲存區").with_default("peerage"),
     Rule::new("token", Kind::Text(SECRET), "The access token", "存取權杖").secret(),
     Rule::new(
         "verify-certificate",
@@ -74,22 +70,22 @@ const INFLUXDB: &[Rule] = &[
         "Check the certificate of the server",
         "檢查伺服器憑證",
     )
-    .or("true"),
+    .with_default("true"),
 ];
 
 const OPENTELEMETRY: &[Rule] = &[
-    Rule::new("port", PORT, "The port", "連接埠").or("4318"),
+    Rule::new("port", PORT, "The port", "連接埠").with_default("4318"),
     Rule::new("otel-protocol", Kind::Choice(&["https", "http"]), "The protocol", "通訊協定")
-        .or("https"),
-    Rule::new("otel-path", Kind::Text(FOLDER), "The path of the collector", "收集器路徑")
-        .or("/v1/metrics"),
+        .with_default("https"),
+    Rule::new("otel-path", Kind::Text(DIRECTORY), "The path of the collector", "收集器路徑")
+        .with_default("/v1/metrics"),
     Rule::new(
         "otel-timeout",
         Kind::Whole(1, 10),
         "The request timeout, in seconds",
         "請求逾時（秒）",
     )
-    .or("5"),
+    .with_default("5"),
     Rule::new("otel-headers", Kind::Named(&Kind::Text(SECRET)), "Additional headers", "其他標頭")
         .secret(),
     Rule::new(
@@ -98,5 +94,5 @@ const OPENTELEMETRY: &[Rule] = &[
         "How the requests are compressed",
         "請求壓縮方式",
     )
-    .or("gzip"),
+    .with_default("gzip"),
 ];

@@ -10,7 +10,7 @@ mod options;
 mod programs;
 mod storage;
 
-use super::form::LINE;
+use super::format::LINE;
 use super::{Help, Kind, Rule, Section, Type};
 
 /// All sections, sorted by name.
@@ -49,7 +49,7 @@ const COMMENT: Rule = Rule::new("comment", Kind::Text(LINE), "An optional commen
 
 const DISABLE: Rule =
     Rule::new("disable", Kind::Switch, "Disable it, but keep its settings", "保留但不使用")
-        .or("false");
+        .with_default("false");
 
 const NODES: Rule = Rule::new(
     "nodes",

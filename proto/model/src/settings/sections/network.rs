@@ -1,6 +1,6 @@
 //! Schema of network settings: zones, virtual networks and node interfaces.
 
-use super::super::form::{ADDRESS_IN_NETWORK, HOST, ID, INTERFACE, IP, LINE, NETWORK as CIDR};
+use super::super::format::{ADDRESS_IN_NETWORK, HOST, ID, INTERFACE, IP, LINE, NETWORK as CIDR};
 use super::{COMMENT, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const NETWORK: Section = Section {
@@ -42,23 +42,18 @@ const TYPES: &[Type] = &[
     of_type("simple", "An isolated zone on each node", "各節點獨立的區域", &[ZONE, SIMPLE]),
     of_type("subnet", "A subnet of a virtual network", "虛擬網路的位址", &[SUBNET]),
     of_type("vlan", "A zone of VLANs on a bridge", "橋接器上的 VLAN 區域", &[ZONE, BRIDGED]),
-    of_type(
-        "vlan-interface",
-        "A VLAN interface",
-        "VLAN 中的介面",
-        &[INTERFACES, VLAN_INTERFACE],
-    ),
+    of_type("vlan-interface", "A VLAN interface", "VLAN 中的介面", &[INTERFACES, VLAN_INTERFACE]),
     of_type("vnet", "A network in a zone", "區域中的虛擬網路", &[VNET]),
     of_type("vxlan", "A zone of tunnels between nodes", "節點間以通道連接的區域", &[ZONE, VXLAN]),
 ];
 
-const ZONE: &[Rule] =
-    &[Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）")];
+const ZONE: &[Rule] = &[Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）")];
 
 const MTU: Kind = Kind::Whole(1280, 65_520);
 
 const SIMPLE: &[Rule] =
-    &[Rule::new("dhcp", Kind::Switch, "Assign addresses by DHCP", "以 DHCP 分配位址").or("false")];
+    &[Rule::new("dhcp", Kind::Switch, "Assign addresses by DHCP", "以 DHCP 分配位址")
+        .with_default("false")];
 
 const BRIDGED: &[Rule] =
     &[Rule::new("bridge", Kind::Text(INTERFACE), "The bridge on each node", "各節點的橋接器")
@@ -72,7 +67,7 @@ const QINQ: &[Rule] = &[
         "The protocol of the outer VLAN",
         "外層 VLAN 的協定",
     )
-    .or("802.1q"),
+    .with_default("802.1q"),
 ];
 
 const VXLAN: &[Rule] = &[
@@ -82,18 +77,13 @@ const VXLAN: &[Rule] = &[
         "The tunnel peers; all nodes if unset",
         "通道另一端；未設定時為所有節點",
     ),
-    Rule::new("vxlan-port", PORT, "The UDP port", "UDP 連接埠").or("4789"),
+    Rule::new("vxlan-port", PORT, "The UDP port", "UDP 連接埠").with_default("4789"),
 ];
 
 const EVPN: &[Rule] = &[
     Rule::new("vrf-vxlan", VNI, "The VXLAN ID of the VRF", "路由網路的編號").required(),
-    Rule::new(
-        "asn",
-        Kind::Whole(1, 4_294_967_295),
-        "The autonomous system number",
-        "自治系統編號",
-    )
-    .required(),
+    Rule::new("asn", Kind::Whole(1, 4_294_967_295), "The autonomous system number", "自治系統編號")
+        .required(),
     Rule::new(
         "peers",
         Kind::List(&Kind::Text(HOST)),
@@ -112,9 +102,9 @@ const VNET: &[Rule] = &[
         "Let guests use VLANs of their own",
         "允許客體使用自己的 VLAN",
     )
-    .or("false"),
+    .with_default("false"),
     Rule::new("isolate-ports", Kind::Switch, "Guests cannot reach each other", "客體之間互相隔離")
-        .or("false"),
+        .with_default("false"),
 ];
 
 const SUBNET: &[Rule] = &[
@@ -127,7 +117,7 @@ const SUBNET: &[Rule] = &[
         "Use source NAT to the node's address for traffic to other networks",
         "以節點位址連往其他網路",
     )
-    .or("false"),
+    .with_default("false"),
     Rule::new(
         "dhcp-range",
         Kind::List(&Kind::Group(RANGE)),
@@ -154,7 +144,7 @@ const INTERFACES: &[Rule] = &[
     Rule::new("gateway6", Kind::Text(IP), "The IPv6 gateway", "IPv6 閘道"),
     Rule::new("mtu", MTU, "The MTU, in bytes", "最大封包（位元組）"),
     Rule::new("autostart", Kind::Switch, "Bring it up when the host starts", "開機時啟用")
-        .or("true"),
+        .with_default("true"),
 ];
 
 const BRIDGE: &[Rule] = &[
@@ -170,24 +160,19 @@ const BRIDGE: &[Rule] = &[
         "Let guests use VLANs of their own",
         "允許客體使用自己的 VLAN",
     )
-    .or("false"),
+    .with_default("false"),
     Rule::new(
         "bridge_vids",
         Kind::Text(LINE),
         "The allowed VLANs, such as 2-4094",
         "允許通過的 VLAN，例如 2-4094",
     )
-    .or("2-4094"),
+    .with_default("2-4094"),
 ];
 
 const BOND: &[Rule] = &[
-    Rule::new(
-        "slaves",
-        Kind::List(&Kind::Text(INTERFACE)),
-        "The bonded interfaces",
-        "合併的介面",
-    )
-    .required(),
+    Rule::new("slaves", Kind::List(&Kind::Text(INTERFACE)), "The bonded interfaces", "合併的介面")
+        .required(),
     Rule::new(
         "bond_mode",
         Kind::Choice(&[
@@ -202,20 +187,15 @@ const BOND: &[Rule] = &[
         "The bonding mode",
         "流量分配方式",
     )
-    .or("balance-rr"),
-    Rule::new(
-        "bond-primary",
-        Kind::Text(INTERFACE),
-        "The primary interface",
-        "優先使用的介面",
-    ),
+    .with_default("balance-rr"),
+    Rule::new("bond-primary", Kind::Text(INTERFACE), "The primary interface", "優先使用的介面"),
     Rule::new(
         "bond_xmit_hash_policy",
         Kind::Choice(&["layer2", "layer2+3", "layer3+4"]),
         "The transmit hash policy",
         "決定封包介面的依據",
     )
-    .or("layer2"),
+    .with_default("layer2"),
 ];
 
 const VLAN_INTERFACE: &[Rule] = &[

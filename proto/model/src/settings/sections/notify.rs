@@ -1,6 +1,6 @@
 //! Schema of notification targets and matchers.
 
-use super::super::form::{EMAIL, HOST, ID, LINE, MATCH, PROSE, SECRET, URL};
+use super::super::format::{EMAIL, HOST, ID, LINE, MATCH, PROSE, SECRET, URL};
 use super::{COMMENT, DISABLE, Kind, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const NOTIFY: Section = Section {
@@ -41,7 +41,8 @@ const SENDERS: &[Rule] = &[Rule::new(
 const MAIL: &[Rule] = &[
     Rule::new("mailto", Kind::List(&Kind::Text(EMAIL)), "The recipients", "收件者").required(),
     Rule::new("from-address", Kind::Text(EMAIL), "The sender", "寄件者"),
-    Rule::new("author", Kind::Text(LINE), "The name of the sender", "寄件者名稱").or("peerage"),
+    Rule::new("author", Kind::Text(LINE), "The name of the sender", "寄件者名稱")
+        .with_default("peerage"),
 ];
 
 const SMTP: &[Rule] = &[
@@ -52,7 +53,7 @@ const SMTP: &[Rule] = &[
         "How the connection is encrypted",
         "連線加密方式",
     )
-    .or("tls"),
+    .with_default("tls"),
     Rule::new(
         "port",
         PORT,
@@ -115,12 +116,12 @@ const MATCHER: &[Rule] = &[
         "Whether all conditions must hold, or any",
         "須符合全部或任一條件",
     )
-    .or("all"),
+    .with_default("all"),
     Rule::new(
         "invert-match",
         Kind::Switch,
         "Send those that do not match, instead of those that do",
         "改為不符合者",
     )
-    .or("false"),
+    .with_default("false"),
 ];

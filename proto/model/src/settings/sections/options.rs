@@ -1,6 +1,6 @@
 //! Schema of the cluster-wide options.
 
-use super::super::form::{COLORS, EMAIL, LINE, MAC_PREFIX, NETWORK, PROSE, TAG, URL};
+use super::super::format::{COLORS, EMAIL, LINE, MAC_PREFIX, NETWORK, PROSE, TAG, URL};
 use super::{Kind, Rule, Section, help};
 
 pub(super) const OPTIONS: Section = Section {
@@ -51,7 +51,7 @@ pub(super) const OPTIONS: Section = Section {
             "The MAC address prefix of new guests",
             "新客體 MAC 位址的開頭",
         )
-        .or("BC:24:11"),
+        .with_default("BC:24:11"),
         Rule::new(
             "next-id",
             Kind::Group(NEXT_ID),
@@ -60,13 +60,13 @@ pub(super) const OPTIONS: Section = Section {
         ),
         Rule::new(
             "migration",
-            Kind::Group(MOVING),
+            Kind::Group(TRANSFER),
             "How guests are migrated to another node",
             "客體遷移到其他節點的方式",
         ),
         Rule::new(
             "replication",
-            Kind::Group(MOVING),
+            Kind::Group(TRANSFER),
             "How guests are replicated to another node",
             "客體複寫到其他節點的方式",
         ),
@@ -117,24 +117,24 @@ const NEXT_ID: &[Rule] = &[
         "The lowest id of a new guest",
         "第一個編號",
     )
-    .or("100"),
+    .with_default("100"),
     Rule::new(
         "upper",
         Kind::Whole(101, 1_000_000_000),
         "New ids stay below this number",
         "最後一個編號的下一號",
     )
-    .or("1000000"),
+    .with_default("1000000"),
 ];
 
-const MOVING: &[Rule] = &[
+const TRANSFER: &[Rule] = &[
     Rule::new(
         "type",
         Kind::Choice(&["secure", "insecure"]),
         "Whether the data is encrypted",
         "資料是否加密",
     )
-    .or("secure"),
+    .with_default("secure"),
     Rule::new(
         "network",
         Kind::Text(NETWORK),
@@ -160,7 +160,7 @@ const TAG_ACCESS: &[Rule] = &[
         "Which tags users may assign",
         "允許使用者使用的標籤",
     )
-    .or("free"),
+    .with_default("free"),
     Rule::new(
         "user-allow-list",
         Kind::List(&Kind::Text(TAG)),
@@ -171,16 +171,16 @@ const TAG_ACCESS: &[Rule] = &[
 
 const TAG_STYLE: &[Rule] = &[
     Rule::new("shape", Kind::Choice(&["full", "circle", "dense", "none"]), "Their shape", "形狀")
-        .or("circle"),
+        .with_default("circle"),
     Rule::new("ordering", Kind::Choice(&["config", "alphabetical"]), "Their order", "順序")
-        .or("alphabetical"),
+        .with_default("alphabetical"),
     Rule::new(
         "case-sensitive",
         Kind::Switch,
         "Whether Prod and prod are two tags",
         "是否區分大小寫",
     )
-    .or("false"),
+    .with_default("false"),
     Rule::new(
         "color-map",
         Kind::Named(&Kind::Text(COLORS)),

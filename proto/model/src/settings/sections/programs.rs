@@ -1,7 +1,7 @@
 //! Schemas of the settings that feed other programs: systemd credentials, change hooks and file
 //! templates.
 
-use super::super::form::{FILE, ID, LINE, MODE, PROSE, SECRET, SETTING};
+use super::super::format::{FILE, ID, LINE, MODE, PROSE, SECRET, SETTING};
 use super::{COMMENT, DISABLE, Kind, NODES, Rule, Section, help};
 
 pub(super) const CREDENTIALS: Section = Section {
@@ -76,9 +76,10 @@ pub(super) const TEMPLATES: Section = Section {
             "The file mode; 0600 if it holds secrets",
             "檔案權限；含機密時為 0600",
         )
-        .or("0644"),
-        Rule::new("owner", Kind::Text(LINE), "The owner of the file", "擁有者").or("root"),
-        Rule::new("group", Kind::Text(LINE), "The group of the file", "群組").or("root"),
+        .with_default("0644"),
+        Rule::new("owner", Kind::Text(LINE), "The owner of the file", "擁有者")
+            .with_default("root"),
+        Rule::new("group", Kind::Text(LINE), "The group of the file", "群組").with_default("root"),
         Rule::new(
             "secrets",
             Kind::List(&Kind::Text(SETTING)),
@@ -114,7 +115,7 @@ const WAIT: Rule = Rule::new(
     "Seconds without further changes before it runs",
     "執行前須維持不變的秒數",
 )
-.or("1");
+.with_default("1");
 
 const WAIT_MAX: Rule = Rule::new(
     "wait-max",
@@ -122,7 +123,7 @@ const WAIT_MAX: Rule = Rule::new(
     "The maximum delay while changes continue, in seconds",
     "持續變更時最長等待的秒數",
 )
-.or("10");
+.with_default("10");
 
 const SPLAY: Rule = Rule::new(
     "splay",
@@ -130,4 +131,4 @@ const SPLAY: Rule = Rule::new(
     "Seconds over which the nodes are spread, so that they do not all run it at once",
     "各節點錯開執行的秒數",
 )
-.or("0");
+.with_default("0");

@@ -1,6 +1,6 @@
 //! Schema of storages for guests, images and backups.
 
-use super::super::form::{FINGERPRINT, FOLDER, HOST, ID, LINE, SECRET};
+use super::super::format::{DIRECTORY, FINGERPRINT, HOST, ID, LINE, SECRET};
 use super::{COMMENT, DISABLE, Kind, NODES, PORT, Rule, Section, Type, help, of_type};
 
 pub(super) const STORAGE: Section = Section {
@@ -35,25 +35,25 @@ const TYPES: &[Type] = &[
         "btrfs",
         "A directory on a local Btrfs",
         "本機 Btrfs 上的資料夾",
-        &[PATH, SHARED, BTRFS, MOUNT_POINT, KEEP],
+        &[PATH, SHARED, BTRFS, MOUNT_POINT, RETENTION],
     ),
     of_type(
         "cephfs",
         "A CephFS file system",
         "Ceph 檔案系統",
-        &[PATH, CEPHFS, CEPH, FOLDERS, KEEP],
+        &[PATH, CEPHFS, CEPH, DIRECTORIES, RETENTION],
     ),
     of_type(
         "cifs",
         "An SMB/CIFS share",
         "Windows 或 Samba（SMB）共用",
-        &[PATH, SERVER, CIFS, MOUNT_OPTIONS, FOLDERS, KEEP],
+        &[PATH, SERVER, CIFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
     ),
     of_type(
         "dir",
         "A directory on the host",
         "主機上的資料夾",
-        &[PATH, SHARED, MOUNT_POINT, FOLDERS, KEEP],
+        &[PATH, SHARED, MOUNT_POINT, DIRECTORIES, RETENTION],
     ),
     of_type("iscsi", "An iSCSI target", "iSCSI 目標", &[ISCSI]),
     of_type("lvm", "An LVM volume group", "LVM 磁碟區群組", &[VOLUME_GROUP, SHARED, LVM]),
@@ -62,15 +62,15 @@ const TYPES: &[Type] = &[
         "nfs",
         "An NFS export",
         "NFS 伺服器的匯出",
-        &[PATH, SERVER, NFS, MOUNT_OPTIONS, FOLDERS, KEEP],
+        &[PATH, SERVER, NFS, MOUNT_OPTIONS, DIRECTORIES, RETENTION],
     ),
-    of_type("pbs", "A Proxmox Backup Server", "Proxmox Backup Server", &[SERVER, PBS, KEEP]),
+    of_type("pbs", "A Proxmox Backup Server", "Proxmox Backup Server", &[SERVER, PBS, RETENTION]),
     of_type("rbd", "A Ceph RBD pool", "Ceph 區塊裝置集區", &[RBD, CEPH]),
     of_type("zfspool", "A ZFS pool or dataset", "ZFS 集區或資料集", &[ZFS]),
 ];
 
 const PATH: &[Rule] =
-    &[Rule::new("path", Kind::Text(FOLDER), "The directory on the node", "節點上的資料夾")
+    &[Rule::new("path", Kind::Text(DIRECTORY), "The directory on the node", "節點上的資料夾")
         .required()
         .fixed()];
 
@@ -83,7 +83,7 @@ const SHARED: &[Rule] = &[Rule::new(
     "Mark it as having the same contents on all nodes. This does not share it",
     "所有節點看到相同的資料。此欄位只作標示，不會建立共用",
 )
-.or("false")];
+.with_default("false")];
 
 const BTRFS: &[Rule] = &[
     Rule::new(
@@ -92,14 +92,14 @@ const BTRFS: &[Rule] = &[
         "The format of new images",
         "新映像的格式",
     )
-    .or("raw"),
+    .with_default("raw"),
     Rule::new(
         "nocow",
         Kind::Switch,
         "Turn off copy on write, and checksums with it",
         "停用寫入時複製與校驗碼",
     )
-    .or("false"),
+    .with_default("false"),
 ];
 
 const MOUNT_POINT: &[Rule] = &[Rule::new(
@@ -108,7 +108,7 @@ const MOUNT_POINT: &[Rule] = &[Rule::new(
     "yes, or the path of the mount: nothing is written while nothing is mounted there",
     "yes 或掛載路徑：未掛載時不寫入任何資料",
 )
-.or("no")];
+.with_default("no")];
 
 const MOUNT_OPTIONS: &[Rule] = &[Rule::new(
     "options",
@@ -117,7 +117,7 @@ const MOUNT_OPTIONS: &[Rule] = &[Rule::new(
     "掛載選項（同 mount -o）",
 )];
 
-const FOLDERS: &[Rule] = &[
+const DIRECTORIES: &[Rule] = &[
     Rule::new(
         "content-dirs",
         Kind::Named(&Kind::Text(LINE)),
@@ -130,26 +130,26 @@ const FOLDERS: &[Rule] = &[
         "The format of new images",
         "新映像的格式",
     )
-    .or("raw"),
+    .with_default("raw"),
     Rule::new(
         "create-base-path",
         Kind::Switch,
         "Create the directory if it is missing",
         "資料夾不存在時建立",
     )
-    .or("true"),
+    .with_default("true"),
     Rule::new(
         "create-subdirs",
         Kind::Switch,
         "Create the subdirectories for the content types",
         "建立各類內容的資料夾",
     )
-    .or("true"),
+    .with_default("true"),
 ];
 
 const COUNT: Kind = Kind::Whole(0, i64::MAX);
 
-const KEEP: &[Rule] = &[
+const RETENTION: &[Rule] = &[
     Rule::new("prune-backups", Kind::Group(PRUNE), "Backup retention", "保留的備份數"),
     Rule::new(
         "max-protected-backups",
@@ -170,13 +170,13 @@ const PRUNE: &[Rule] = &[
 ];
 
 const NFS: &[Rule] =
-    &[Rule::new("export", Kind::Text(FOLDER), "The exported path", "伺服器匯出的路徑")
+    &[Rule::new("export", Kind::Text(DIRECTORY), "The exported path", "伺服器匯出的路徑")
         .required()
         .fixed()];
 
 const CIFS: &[Rule] = &[
     Rule::new("share", Kind::Text(LINE), "The name of the share", "共用名稱").required().fixed(),
-    Rule::new("subdir", Kind::Text(FOLDER), "A subdirectory of the share", "共用中的資料夾"),
+    Rule::new("subdir", Kind::Text(DIRECTORY), "A subdirectory of the share", "共用中的資料夾"),
     Rule::new(
         "username",
         Kind::Text(LINE),
@@ -191,7 +191,7 @@ const CIFS: &[Rule] = &[
         "The version of the protocol",
         "通訊協定版本",
     )
-    .or("default"),
+    .with_default("default"),
 ];
 
 const CEPH: &[Rule] = &[
@@ -201,19 +201,24 @@ const CEPH: &[Rule] = &[
         "The monitors of the Ceph cluster",
         "Ceph 叢集的監控節點",
     ),
-    Rule::new("username", Kind::Text(LINE), "The Ceph user", "Ceph 使用者").or("admin"),
+    Rule::new("username", Kind::Text(LINE), "The Ceph user", "Ceph 使用者").with_default("admin"),
     Rule::new("keyring", Kind::Text(SECRET), "The key of the user", "使用者的金鑰").secret(),
 ];
 
 const CEPHFS: &[Rule] = &[
     Rule::new("fs-name", Kind::Text(LINE), "The name of the file system", "檔案系統名稱"),
-    Rule::new("subdir", Kind::Text(FOLDER), "A subdirectory of the file system", "檔案系統中的資料夾"),
+    Rule::new(
+        "subdir",
+        Kind::Text(DIRECTORY),
+        "A subdirectory of the file system",
+        "檔案系統中的資料夾",
+    ),
     Rule::new("fuse", Kind::Switch, "Mount it by FUSE instead of the kernel", "以 FUSE 掛載")
-        .or("false"),
+        .with_default("false"),
 ];
 
 const RBD: &[Rule] = &[
-    Rule::new("pool", Kind::Text(LINE), "The pool", "集區").or("rbd"),
+    Rule::new("pool", Kind::Text(LINE), "The pool", "集區").with_default("rbd"),
     Rule::new(
         "data-pool",
         Kind::Text(LINE),
@@ -221,7 +226,8 @@ const RBD: &[Rule] = &[
         "存放資料的集區（若不同）",
     ),
     Rule::new("namespace", Kind::Text(LINE), "The namespace in the pool", "集區中的命名空間"),
-    Rule::new("krbd", Kind::Switch, "Map the devices by the kernel", "由核心對映裝置").or("false"),
+    Rule::new("krbd", Kind::Switch, "Map the devices by the kernel", "由核心對映裝置")
+        .with_default("false"),
 ];
 
 const VOLUME_GROUP: &[Rule] =
@@ -241,7 +247,7 @@ const LVM: &[Rule] = &[
         "Overwrite a volume before it is removed",
         "移除前覆寫磁碟區",
     )
-    .or("false"),
+    .with_default("false"),
     Rule::new(
         "saferemove_throughput",
         Kind::Whole(1, i64::MAX),
@@ -254,7 +260,7 @@ const LVM: &[Rule] = &[
         "Only use volumes with the tag of this storage",
         "只使用帶有標籤的磁碟區",
     )
-    .or("false"),
+    .with_default("false"),
 ];
 
 const THIN_POOL: &[Rule] =
@@ -271,8 +277,13 @@ const ZFS: &[Rule] = &[
         "新磁碟區的區塊大小，例如 16k",
     ),
     Rule::new("sparse", Kind::Switch, "Use thin provisioning", "使用時才配置空間")
-        .or("false"),
-    Rule::new("mountpoint", Kind::Text(FOLDER), "Where the dataset is mounted", "資料集的掛載點"),
+        .with_default("false"),
+    Rule::new(
+        "mountpoint",
+        Kind::Text(DIRECTORY),
+        "Where the dataset is mounted",
+        "資料集的掛載點",
+    ),
 ];
 
 const ISCSI: &[Rule] = &[
@@ -292,7 +303,7 @@ const PBS: &[Rule] = &[
         .required()
         .fixed(),
     Rule::new("namespace", Kind::Text(LINE), "The namespace in it", "其中的命名空間"),
-    Rule::new("port", PORT, "The port of the server", "伺服器的連接埠").or("8007"),
+    Rule::new("port", PORT, "The port of the server", "伺服器的連接埠").with_default("8007"),
     Rule::new("username", Kind::Text(LINE), "The user name", "登入的使用者"),
     Rule::new(
         "password",

@@ -42,7 +42,7 @@ pub(super) struct Network {
     pub(super) delay: Duration,
     pub(super) loss_percent: u32,
     /// The nodes on one side of a partition.
-    pub(super) cut: Option<Vec<usize>>,
+    pub(super) partition: Option<Vec<usize>>,
     /// Whether the hosts of killed nodes refuse packets.
     pub(super) refusing: bool,
     /// Broken one-way links, as `(from, to)`.
@@ -53,7 +53,7 @@ pub(super) struct Network {
     pub(super) sent: usize,
     pub(super) kept_max: usize,
     /// A node that receives only heartbeats and probes.
-    pub(super) deaf_to_news: Option<usize>,
+    pub(super) drops_gossip_to: Option<usize>,
     /// All `(from, to)` pairs that have sent a datagram.
     pub(super) pairs: BTreeSet<(usize, usize)>,
     /// All `(observer, peer)` pairs in which the observer found that the peer's replica differs.
@@ -62,10 +62,10 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(seed: u64, nodes: usize) -> Self {
-        Self::keeping(seed, nodes, KEPT_MAX)
+        Self::with_view_size(seed, nodes, ACTIVE_VIEW_MAX)
     }
 
-    pub(super) fn keeping(seed: u64, nodes: usize, kept_max: usize) -> Self {
+    pub(super) fn with_view_size(seed: u64, nodes: usize, kept_max: usize) -> Self {
         let mut net = Self {
             cores: (0..nodes).map(|_| None).collect(),
             frozen: BTreeSet::new(),
@@ -75,14 +75,14 @@ impl Network {
             rng: StdRng::seed_from_u64(seed),
             delay: Duration::ZERO,
             loss_percent: 0,
-            cut: None,
+            partition: None,
             refusing: false,
             broken: Vec::new(),
             events: Vec::new(),
             downs: 0,
             sent: 0,
             kept_max,
-            deaf_to_news: None,
+            drops_gossip_to: None,
             pairs: BTreeSet::new(),
             differing: BTreeSet::new(),
         };
@@ -93,7 +93,7 @@ impl Network {
     }
 
     /// Returns a network in which all nodes see each other as alive.
-    pub(super) fn settled(seed: u64, nodes: usize) -> Self {
+    pub(super) fn converged(seed: u64, nodes: usize) -> Self {
         let mut net = Self::new(seed, nodes);
         net.run(3 * SECOND);
         net.assert_all(State::Alive);
@@ -114,14 +114,14 @@ impl Network {
         self.cores[node] = Some(Liveness::new(id(node), boot, self.kept_max, rng));
         let members: Ring = (0..self.cores.len()).map(id).collect();
         let now = self.now();
-        let outputs = self.core(node).members(now, members);
-        self.take(node, outputs);
+        let outputs = self.core(node).set_members(now, members);
+        self.handle_outputs(node, outputs);
     }
 
     /// Builds a gossip datagram with one update.
-    pub(super) fn gossip(&mut self, from: usize, to: usize, claim: Claim) -> Vec<u8> {
-        let (src, dst) = (self.core(from).life, self.core(to).life);
-        Datagram { src, incarnation: 0, dst, message: Message::Gossip, claims: vec![claim] }
+    pub(super) fn gossip(&mut self, from: usize, to: usize, claim: MemberUpdate) -> Vec<u8> {
+        let (src, dst) = (self.core(from).generation, self.core(to).generation);
+        Datagram { src, incarnation: 0, dst, message: Message::Gossip, updates: vec![claim] }
             .encode()
     }
 
@@ -130,11 +130,11 @@ impl Network {
     }
 
     /// Gives node `at` evidence that node `about` has failed.
-    pub(super) fn evidence(&mut self, at: usize, about: usize, evidence: Evidence) {
+    pub(super) fn report_evidence(&mut self, at: usize, about: usize, evidence: Evidence) {
         let now = self.now();
         if let Some(core) = self.cores[at].as_mut() {
-            let outputs = core.evidence(now, id(about), evidence);
-            self.take(at, outputs);
+            let outputs = core.on_evidence(now, id(about), evidence);
+            self.handle_outputs(at, outputs);
         }
     }
 
@@ -146,7 +146,7 @@ impl Network {
         self.frozen.remove(&node);
     }
 
-    pub(super) fn take(&mut self, from: usize, outputs: Outputs) {
+    pub(super) fn handle_outputs(&mut self, from: usize, outputs: Outputs) {
         for event in outputs.notify {
             if event.to == State::Down && event.from != State::Down {
                 self.downs += 1;
@@ -160,8 +160,9 @@ impl Network {
             let to = (0..self.cores.len()).find(|node| id(*node) == to).expect("a member");
             self.pairs.insert((from, to));
             let is_probe = |it: Datagram| matches!(it.message, Message::Ping(_) | Message::Ack(_));
-            let is_news = bytes[0] != codec::BEAT && !Datagram::parse(&bytes).is_ok_and(is_probe);
-            if !(self.deaf_to_news == Some(to) && is_news) {
+            let is_news =
+                bytes[0] != codec::HEARTBEAT && !Datagram::parse(&bytes).is_ok_and(is_probe);
+            if !(self.drops_gossip_to == Some(to) && is_news) {
                 self.transmit(from, to, bytes);
             }
         }
@@ -169,7 +170,7 @@ impl Network {
 
     /// Sends a packet. An empty one acknowledges a heartbeat.
     pub(super) fn transmit(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
-        let side = |node| self.cut.as_ref().is_some_and(|cut| cut.contains(&node));
+        let side = |node| self.partition.as_ref().is_some_and(|cut| cut.contains(&node));
         let lost = self.rng.random_range(0..100) < self.loss_percent
             || side(from) != side(to)
             || self.broken.contains(&(from, to));
@@ -210,8 +211,8 @@ impl Network {
             }
             self.mono = self.mono.max(due);
             let now = self.now();
-            let outputs = self.core(node).expired(now);
-            self.take(node, outputs);
+            let outputs = self.core(node).on_timeout(now);
+            self.handle_outputs(node, outputs);
             return true;
         }
         let Some((at, key)) = datagram.filter(|(at, _)| *at <= end) else { return false };
@@ -219,19 +220,19 @@ impl Network {
         let datagram = self.in_flight.remove(&key).expect("it was found");
         let now = self.now();
         if self.refusing && self.cores[datagram.to].is_none() {
-            self.evidence(datagram.from, datagram.to, Evidence::Refused);
+            self.report_evidence(datagram.from, datagram.to, Evidence::Refused);
         }
         let (InFlight { from, to, bytes }, rtt) = (datagram, 2 * self.delay + 4 * MS);
         let Some(core) = self.cores[to].as_mut() else { return true };
-        core.overlay.measured(id(from), rtt);
+        core.overlay.record_rtt(id(from), rtt);
         let outputs = match bytes.is_empty() {
-            true => Ok(core.confirmed(now, id(from), rtt)),
-            false => core.heard(now, id(from), &bytes),
+            true => Ok(core.on_heartbeat_acked(now, id(from), rtt)),
+            false => core.on_datagram(now, id(from), &bytes),
         };
-        if bytes.first() == Some(&codec::BEAT) {
+        if bytes.first() == Some(&codec::HEARTBEAT) {
             self.transmit(to, from, Vec::new());
         }
-        outputs.into_iter().for_each(|outputs| self.take(to, outputs));
+        outputs.into_iter().for_each(|outputs| self.handle_outputs(to, outputs));
         true
     }
 
@@ -242,7 +243,7 @@ impl Network {
     }
 
     /// Runs until `holds` is true and returns the elapsed time, or `None` after `bound`.
-    pub(super) fn until(
+    pub(super) fn run_until(
         &mut self,
         bound: Duration,
         holds: impl Fn(&Self) -> bool,
@@ -257,25 +258,25 @@ impl Network {
         None
     }
 
-    pub(super) fn standing(&self, of: usize, about: usize) -> Standing {
+    pub(super) fn status(&self, of: usize, about: usize) -> MemberStatus {
         let core = self.cores[of].as_ref().expect("it runs");
-        core.standings().find(|(node, _)| *node == id(about)).expect("a member").1
+        core.statuses().find(|(node, _)| *node == id(about)).expect("a member").1
     }
 
-    pub(super) fn survivors_say(&self, about: usize, state: State) -> bool {
+    pub(super) fn survivors_see(&self, about: usize, state: State) -> bool {
         (0..self.cores.len())
             .filter(|node| *node != about && self.cores[*node].is_some())
-            .all(|node| self.standing(node, about).state == state)
+            .all(|node| self.status(node, about).state == state)
     }
 
-    pub(super) fn all(&self, state: State) -> bool {
-        self.cores.iter().flatten().all(|core| core.standings().all(|(_, s)| s.state == state))
+    pub(super) fn all_in_state(&self, state: State) -> bool {
+        self.cores.iter().flatten().all(|core| core.statuses().all(|(_, s)| s.state == state))
     }
 
     #[track_caller]
     pub(super) fn assert_all(&self, state: State) {
         for (node, core) in self.cores.iter().enumerate() {
-            for (other, standing) in core.iter().flat_map(Liveness::standings) {
+            for (other, standing) in core.iter().flat_map(Liveness::statuses) {
                 assert_eq!(standing.state, state, "{node} on {other:?}: {}", standing.why);
             }
         }

@@ -3,14 +3,14 @@
 use super::*;
 
 #[test]
-fn a_refused_port_makes_it_faster() {
+fn refused_port_is_declared_down_in_200_ms() {
     for seed in 0..20 {
-        let mut net = Network::settled(seed, 10);
+        let mut net = Network::converged(seed, 10);
         net.kill(0);
-        net.evidence(1, 0, Evidence::Refused);
-        let is_down = |net: &Network| net.standing(1, 0).state == State::Down;
-        assert_eq!(net.until(SECOND, is_down), Some(200 * MS));
-        let Why::Refused { tried } = net.standing(1, 0).why else { panic!("it was refused") };
+        net.report_evidence(1, 0, Evidence::Refused);
+        let is_down = |net: &Network| net.status(1, 0).state == State::Down;
+        assert_eq!(net.run_until(SECOND, is_down), Some(200 * MS));
+        let StateReason::Refused { tried } = net.status(1, 0).why else { panic!("it was refused") };
         assert!(tried.probes >= 5 && tried.through.len() >= 3, "{tried:?}");
     }
 }
@@ -18,31 +18,31 @@ fn a_refused_port_makes_it_faster() {
 /// With an active view of four among 32 members, a random helper is rarely connected to the dead
 /// node.
 #[test]
-fn where_a_second_member_is_refused_too_the_verdict_takes_half_that_time() {
-    for (nodes, kept_max) in [(3, KEPT_MAX), (10, KEPT_MAX), (32, 4)] {
+fn second_refusal_halves_the_detection_time() {
+    for (nodes, kept_max) in [(3, ACTIVE_VIEW_MAX), (10, ACTIVE_VIEW_MAX), (32, 4)] {
         for seed in 0..20 {
-            let mut net = Network::keeping(seed, nodes, kept_max);
+            let mut net = Network::with_view_size(seed, nodes, kept_max);
             net.run(20 * SECOND);
             net.refusing = true;
             net.kill(0);
-            net.evidence(1, 0, Evidence::Refused);
+            net.report_evidence(1, 0, Evidence::Refused);
             let is_down = |net: &Network| match nodes - 1 <= kept_max {
-                true => net.survivors_say(0, State::Down),
+                true => net.survivors_see(0, State::Down),
                 false => net.downs > 0,
             };
-            let took = net.until(SECOND, is_down).expect("it is down");
+            let took = net.run_until(SECOND, is_down).expect("it is down");
             assert!(took <= 120 * MS, "{nodes} nodes, seed {seed}: {took:?}");
         }
     }
 }
 
 #[test]
-fn a_member_that_refuses_one_node_may_stand_still_for_a_moment() {
+fn single_refusal_tolerates_a_short_stall() {
     for seed in 0..20 {
-        let mut net = Network::settled(seed, 10);
+        let mut net = Network::converged(seed, 10);
         net.broken = vec![(0, 1), (1, 0)];
         net.freeze(0);
-        net.evidence(1, 0, Evidence::Refused);
+        net.report_evidence(1, 0, Evidence::Refused);
         net.run(150 * MS);
         net.thaw(0);
         net.run(2 * SECOND);
@@ -53,40 +53,42 @@ fn a_member_that_refuses_one_node_may_stand_still_for_a_moment() {
 /// A firewall may reject the hosts of one site only, so the response has to come through another
 /// site.
 #[test]
-fn far_helpers_get_the_whole_time_although_two_members_were_refused() {
+fn distant_helpers_get_the_full_timeout() {
     let verdict = |helper_rtt| {
-        let mut net = Network::settled(1, 3);
-        let [victim, dst, src] = [0, 1, 2].map(|node| net.core(node).life);
-        let message = Message::PingReq(victim, doubt::REFUSED_PROBE);
-        let request = Datagram { src, incarnation: 0, dst, message, claims: Vec::new() };
-        net.cut = Some(vec![1]);
+        let mut net = Network::converged(1, 3);
+        let [victim, dst, src] = [0, 1, 2].map(|node| net.core(node).generation);
+        let message = Message::PingReq(victim, suspicion::REFUSED_PROBE);
+        let request = Datagram { src, incarnation: 0, dst, message, updates: Vec::new() };
+        net.partition = Some(vec![1]);
         net.in_flight.clear();
         let now = net.now();
-        net.core(1).overlay.measured(id(2), helper_rtt);
-        drop(net.core(1).heard(now, id(2), &request.encode()).unwrap());
-        net.evidence(1, 0, Evidence::Refused);
-        net.until(SECOND, |net| net.standing(1, 0).state == State::Down)
+        net.core(1).overlay.record_rtt(id(2), helper_rtt);
+        drop(net.core(1).on_datagram(now, id(2), &request.encode()).unwrap());
+        net.report_evidence(1, 0, Evidence::Refused);
+        net.run_until(SECOND, |net| net.status(1, 0).state == State::Down)
     };
     assert_eq!([4 * MS, 60 * MS].map(verdict), [Some(100 * MS), Some(200 * MS)]);
 }
 
 #[test]
-fn neighbours_beat_out_of_step() {
+fn neighbours_send_heartbeats_out_of_phase() {
     for (nodes, seed) in [2, 3, 10].into_iter().flat_map(|n| (0..20).map(move |seed| (n, seed))) {
-        let mut net = Network::settled(seed, nodes);
+        let mut net = Network::converged(seed, nodes);
         net.run(60 * SECOND);
-        let mut beats = BTreeMap::new();
-        let end = net.mono + pace::BEAT;
+        let mut heartbeats = BTreeMap::new();
+        let end = net.mono + config::HEARTBEAT_INTERVAL;
         while net.step(end) {
-            for sent in net.in_flight.values().filter(|it| it.bytes.first() == Some(&codec::BEAT)) {
+            for sent in
+                net.in_flight.values().filter(|it| it.bytes.first() == Some(&codec::HEARTBEAT))
+            {
                 if sent.to == (sent.from + 1) % nodes {
-                    beats.entry(sent.from).or_insert(net.mono);
+                    heartbeats.entry(sent.from).or_insert(net.mono);
                 }
             }
         }
         for node in 0..nodes {
-            let (own, next) = (beats[&node], beats[&((node + 1) % nodes)]);
-            let apart = own.abs_diff(next).min(pace::BEAT - own.abs_diff(next));
+            let (own, next) = (heartbeats[&node], heartbeats[&((node + 1) % nodes)]);
+            let apart = own.abs_diff(next).min(config::HEARTBEAT_INTERVAL - own.abs_diff(next));
             assert!(apart >= 130 * MS, "{nodes} nodes, seed {seed}: {apart:?}");
         }
     }
@@ -94,7 +96,7 @@ fn neighbours_beat_out_of_step() {
 
 /// With this round-trip time, two nodes cannot both be out of phase with each other.
 #[test]
-fn neighbours_that_never_get_out_of_step_send_hardly_more() {
+fn endless_phase_shifts_add_little_traffic() {
     let sent = |delay| {
         let mut net = Network::new(1, 2);
         net.delay = delay;

@@ -2,7 +2,7 @@
 //! failure.
 
 use super::*;
-use crate::liveness::codec::Wanted;
+use crate::liveness::codec::FeedRequest;
 
 const MEMBERS: u16 = 300;
 
@@ -13,26 +13,26 @@ fn member(number: u16) -> NodeId {
 }
 
 /// The detector of member 0, with a log of the messages that it sent. They get no responses.
-struct Starter {
+struct SingleDetector {
     core: Liveness,
     now: Now,
     sent: Vec<(Duration, NodeId, Message)>,
 }
 
-impl Starter {
+impl SingleDetector {
     fn new() -> Self {
-        let core = Liveness::new(member(0), 1, KEPT_MAX, StdRng::seed_from_u64(1));
+        let core = Liveness::new(member(0), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(1));
         let mut it = Self { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
-        it.roster(MEMBERS);
+        it.set_roster(MEMBERS);
         it
     }
 
-    fn roster(&mut self, members: u16) {
-        let outputs = self.core.members(self.now, (0..members).map(member).collect());
-        self.take(outputs);
+    fn set_roster(&mut self, members: u16) {
+        let outputs = self.core.set_members(self.now, (0..members).map(member).collect());
+        self.record_outputs(outputs);
     }
 
-    fn take(&mut self, outputs: Outputs) {
+    fn record_outputs(&mut self, outputs: Outputs) {
         let parse = |(to, bytes): (_, Vec<u8>)| Some((to, Datagram::parse(&bytes).ok()?.message));
         let sent = outputs.send.into_iter().filter_map(parse);
         self.sent.extend(sent.map(|(to, message)| (self.now.mono, to, message)));
@@ -42,100 +42,109 @@ impl Starter {
         let end = self.now.mono + time;
         while let Some(due) = self.core.next_deadline().filter(|due| *due <= end) {
             self.now.mono = self.now.mono.max(due);
-            let outputs = self.core.expired(self.now);
-            self.take(outputs);
+            let outputs = self.core.on_timeout(self.now);
+            self.record_outputs(outputs);
         }
         self.now.mono = end;
     }
 
     /// Delivers a message from a member with the given boot number.
-    fn hear(&mut self, number: u16, boot: u64) {
-        self.hear_message(number, boot, Message::Feed, Vec::new());
+    fn receive_from(&mut self, number: u16, boot: u64) {
+        self.receive_message(number, boot, Message::Feed, Vec::new());
     }
 
-    fn hear_message(&mut self, number: u16, boot: u64, message: Message, claims: Vec<Claim>) {
-        let (src, dst) = (Life { node: member(number), boot, renewal: 0 }, self.core.life);
-        let bytes = Datagram { src, incarnation: 0, dst, message, claims }.encode();
-        let outputs = self.core.heard(self.now, src.node, &bytes).expect("it is a member");
-        self.take(outputs);
+    fn receive_message(
+        &mut self,
+        number: u16,
+        boot: u64,
+        message: Message,
+        claims: Vec<MemberUpdate>,
+    ) {
+        let (src, dst) =
+            (Generation { node: member(number), boot, renewal: 0 }, self.core.generation);
+        let bytes = Datagram { src, incarnation: 0, dst, message, updates: claims }.encode();
+        let outputs = self.core.on_datagram(self.now, src.node, &bytes).expect("it is a member");
+        self.record_outputs(outputs);
     }
 
     /// Starts these members, with a pause after each.
-    fn meet(&mut self, numbers: impl Iterator<Item = u16>, pause: Duration) {
+    fn start_members(&mut self, numbers: impl Iterator<Item = u16>, pause: Duration) {
         for number in numbers {
-            self.hear(number, 1);
+            self.receive_from(number, 1);
             self.run(pause);
         }
     }
 
     /// Returns a detector that has seen all `members`, and a member outside its active view.
-    fn among(members: u16) -> (Self, NodeId) {
+    fn converged(members: u16) -> (Self, NodeId) {
         let mut it = Self::new();
-        it.roster(members);
-        it.meet(1..members, Duration::ZERO);
+        it.set_roster(members);
+        it.start_members(1..members, Duration::ZERO);
         it.run(SECOND);
         it.sent.clear();
-        let other = (members / 2..).map(member).find(|node| !it.core.kept().has(node));
+        let other = (members / 2..).map(member).find(|node| !it.core.active_view().contains(node));
         (it, other.expect("it keeps few"))
     }
 
     /// Delivers a report from member `number` that `node` is down.
-    fn hear_verdict(&mut self, number: u16, node: NodeId) {
-        let verdict = self.core.claim(&node).expect("it was met").but(State::Down);
-        self.hear_message(number, 1, Message::Gossip, vec![verdict]);
+    fn receive_down_report(&mut self, number: u16, node: NodeId) {
+        let verdict = self.core.known_update(&node).expect("it was met").with_state(State::Down);
+        self.receive_message(number, 1, Message::Gossip, vec![verdict]);
     }
 
-    fn given_up(&self) -> usize {
-        self.core.standings().filter(|(_, standing)| standing.why == Why::NeverHeard).count()
+    fn never_seen_count(&self) -> usize {
+        self.core.statuses().filter(|(_, standing)| standing.why == StateReason::NeverHeard).count()
     }
 
-    fn rounds_of_news(&self) -> BTreeSet<Duration> {
+    fn gossip_rounds(&self) -> BTreeSet<Duration> {
         let news = self.sent.iter().filter(|(.., message)| *message == Message::Gossip);
         news.map(|(at, ..)| *at).collect()
     }
 }
 
 #[test]
-fn a_node_stays_patient_while_others_start_and_no_longer() {
-    let mut node = Starter::new();
-    node.meet(1..=20, SECOND);
-    assert_eq!((node.core.local_health_multiplier(), node.given_up()), (9, 0));
+fn timeouts_are_extended_only_while_others_start() {
+    let mut node = SingleDetector::new();
+    node.start_members(1..=20, SECOND);
+    assert_eq!((node.core.local_health_multiplier(), node.never_seen_count()), (9, 0));
     node.run(9 * SECOND);
-    assert_eq!((node.core.local_health_multiplier(), node.given_up()), (1, 279));
+    assert_eq!((node.core.local_health_multiplier(), node.never_seen_count()), (1, 279));
 }
 
 #[test]
-fn a_patient_node_asks_for_the_table_as_often_as_any() {
-    let mut node = Starter::new();
-    node.meet(1..=8, SECOND);
-    let asked = node.sent.iter().filter(|(.., it)| *it == Message::Announce(Wanted::All));
+fn extended_timeouts_do_not_slow_table_requests() {
+    let mut node = SingleDetector::new();
+    node.start_members(1..=8, SECOND);
+    let asked = node.sent.iter().filter(|(.., it)| *it == Message::Announce(FeedRequest::All));
     let times: Vec<Duration> = asked.map(|(at, ..)| *at).collect();
     assert_eq!([times[1] - times[0], times[2] - times[1]], [2 * SECOND, 4 * SECOND]);
 }
 
 #[test]
-fn members_that_start_for_minutes_do_not_keep_a_node_patient() {
-    let mut node = Starter::new();
-    node.meet(1..=70, SECOND);
-    assert_eq!((node.core.local_health_multiplier(), node.given_up()), (1, 229));
+fn startup_slowdown_is_limited_in_time() {
+    let mut node = SingleDetector::new();
+    node.start_members(1..=70, SECOND);
+    assert_eq!((node.core.local_health_multiplier(), node.never_seen_count()), (1, 229));
 }
 
 #[test]
-fn a_node_that_has_met_all_recovers_also_while_others_join() {
-    let mut node = Starter::new();
-    node.meet(1..MEMBERS, Duration::ZERO);
+fn later_joins_do_not_prolong_startup_slowdown() {
+    let mut node = SingleDetector::new();
+    node.start_members(1..MEMBERS, Duration::ZERO);
     node.run(4 * SECOND);
     for number in MEMBERS..MEMBERS + 3 {
-        node.roster(number + 2);
-        node.meet(number..=number, SECOND);
+        node.set_roster(number + 2);
+        node.start_members(number..=number, SECOND);
     }
     assert_eq!(node.core.local_health_multiplier(), 1);
 }
 
 #[test]
-fn a_late_node_waits_for_its_kept_members_before_it_goes_through_the_roster() {
-    let mut node = Starter::new();
-    let others = |node: &Starter| node.sent.iter().any(|(_, to, _)| !node.core.kept().has(to));
+fn slow_node_tries_active_view_before_whole_roster() {
+    let mut node = SingleDetector::new();
+    let others = |node: &SingleDetector| {
+        node.sent.iter().any(|(_, to, _)| !node.core.active_view().contains(to))
+    };
     node.run(3 * SECOND);
     assert!(!others(&node));
     node.run(3 * SECOND);
@@ -143,25 +152,25 @@ fn a_late_node_waits_for_its_kept_members_before_it_goes_through_the_roster() {
 }
 
 #[test]
-fn first_meetings_are_told_together_and_other_news_do_not_wait_for_them() {
-    let mut node = Starter::new();
-    node.meet(1..=41, 50 * MS);
-    assert_eq!(node.rounds_of_news().len(), 11);
+fn first_sightings_are_batched_but_other_updates_are_not() {
+    let mut node = SingleDetector::new();
+    node.start_members(1..=41, 50 * MS);
+    assert_eq!(node.gossip_rounds().len(), 11);
     node.sent.clear();
-    node.meet(42..=42, 10 * MS);
-    node.hear(2, 2);
+    node.start_members(42..=42, 10 * MS);
+    node.receive_from(2, 2);
     node.run(MS);
-    assert_eq!(node.rounds_of_news().len(), 1, "a restart is gossiped at once");
+    assert_eq!(node.gossip_rounds().len(), 1, "a restart is gossiped at once");
 }
 
 #[test]
-fn a_node_that_has_met_most_members_asks_for_each_of_the_others_by_name() {
-    let mut node = Starter::new();
-    node.meet(1..200, Duration::ZERO);
+fn remaining_unseen_members_are_queried_by_id() {
+    let mut node = SingleDetector::new();
+    node.start_members(1..200, Duration::ZERO);
     node.run(2 * SECOND);
     let mut named = BTreeSet::new();
     for (.., message) in &node.sent {
-        if let Message::Announce(Wanted::These(nodes)) = message {
+        if let Message::Announce(FeedRequest::These(nodes)) = message {
             named.extend(nodes.iter().copied());
         }
     }
@@ -171,31 +180,31 @@ fn a_node_that_has_met_most_members_asks_for_each_of_the_others_by_name() {
 /// With 3,000 members, a down update sent to only eight peers dies out, and half of the nodes dial
 /// the dead agent.
 #[test]
-fn among_more_than_400_members_a_verdict_is_told_to_all_kept_ones_and_repeated_to_some() {
-    let told = |members| {
-        let (mut node, victim) = Starter::among(members);
-        node.hear_verdict(1, victim);
-        node.run(pace::SECOND_VERDICT - MS);
+fn large_cluster_sends_down_update_to_whole_view() {
+    let fanouts = |members| {
+        let (mut node, victim) = SingleDetector::converged(members);
+        node.receive_down_report(1, victim);
+        node.run(config::SECOND_VERDICT - MS);
         node.sent.clear();
-        node.hear_verdict(2, victim);
-        let kept = node.core.kept().alive.len();
-        let rounds = [Duration::ZERO, pace::GOSSIP].map(|time| {
+        node.receive_down_report(2, victim);
+        let kept = node.core.active_view().alive.len();
+        let rounds = [Duration::ZERO, config::GOSSIP_INTERVAL].map(|time| {
             node.run(time);
             node.sent.drain(..).filter(|(.., message)| *message == Message::Gossip).count()
         });
         (rounds, kept)
     };
-    assert_eq!(told(400).0, [pace::FANOUT_OF_FEW; 2]);
-    let (rounds, kept) = told(401);
-    assert!(kept > pace::FANOUT_OF_FEW && rounds == [kept, pace::FANOUT_OF_FEW], "{rounds:?}");
+    assert_eq!(fanouts(400).0, [config::FANOUT_OF_FEW; 2]);
+    let (rounds, kept) = fanouts(401);
+    assert!(kept > config::FANOUT_OF_FEW && rounds == [kept, config::FANOUT_OF_FEW], "{rounds:?}");
 }
 
 #[test]
-fn among_thousands_a_node_tries_a_member_before_the_one_verdict_is_repeated() {
+fn huge_cluster_probes_before_report_is_repeated() {
     let tries = |members| {
-        let (mut node, victim) = Starter::among(members);
-        node.hear_verdict(1, victim);
-        node.run(pace::GOSSIP - MS);
+        let (mut node, victim) = SingleDetector::converged(members);
+        node.receive_down_report(1, victim);
+        node.run(config::GOSSIP_INTERVAL - MS);
         node.sent.iter().any(|(_, to, _)| *to == victim)
     };
     assert_eq!([3_000, 3_001].map(tries), [false, true]);

@@ -3,109 +3,109 @@
 use super::*;
 
 /// Returns a network in which node 0 has an active view of four, and a member outside that view.
-fn sparse() -> (Network, usize) {
-    let mut net = Network::keeping(32, 32, KEPT_MIN);
+fn sparse_network() -> (Network, usize) {
+    let mut net = Network::with_view_size(32, 32, ACTIVE_VIEW_MIN);
     net.run(11 * SECOND);
-    let kept = net.core(0).kept().clone();
-    (net, (5..30).find(|node| !kept.has(&id(*node))).expect("it keeps four"))
+    let kept = net.core(0).active_view().clone();
+    (net, (5..30).find(|node| !kept.contains(&id(*node))).expect("it keeps four"))
 }
 
 /// Waits for `after`, then delivers a peer's report about a member to node 0. Everything that node
 /// 0 sends is dropped.
-fn tell(net: &mut Network, after: Duration, from: usize, about: usize, state: State) {
+fn report(net: &mut Network, after: Duration, from: usize, about: usize, state: State) {
     net.broken = (1..32).map(|to| (0, to)).collect();
     net.run(after);
-    let claim = net.core(about).own_claim().but(state);
+    let claim = net.core(about).own_update().with_state(state);
     let (now, news) = (net.now(), net.gossip(from, 0, claim));
-    let outputs = net.core(0).heard(now, id(from), &news).expect("it is heard");
-    net.take(0, outputs);
+    let outputs = net.core(0).on_datagram(now, id(from), &news).expect("it is heard");
+    net.handle_outputs(0, outputs);
 }
 
 /// If each helper recruited three helpers of its own, all of 300 nodes would dial a dead member.
 #[test]
-fn only_a_node_that_keeps_a_member_asks_helpers_when_its_port_refuses() {
-    let (mut net, other) = sparse();
+fn refusal_triggers_probes_only_within_the_active_view() {
+    let (mut net, other) = sparse_network();
     let (now, core) = (net.now(), net.core(0));
-    assert_eq!(core.evidence(now, id(other), Evidence::Refused).send, []);
-    let kept = core.kept().members.iter().copied().find(|node| !core.watches(*node));
-    let asked = core.evidence(now, kept.expect("it watches two"), Evidence::Refused).send;
-    assert_eq!(asked.len(), 1 + pace::HELPERS);
+    assert_eq!(core.on_evidence(now, id(other), Evidence::Refused).send, []);
+    let kept = core.active_view().members.iter().copied().find(|node| !core.monitors(*node));
+    let asked = core.on_evidence(now, kept.expect("it watches two"), Evidence::Refused).send;
+    assert_eq!(asked.len(), 1 + config::HELPERS);
 }
 
 #[test]
-fn a_node_believes_the_verdicts_of_two_peers_and_does_not_dial() {
-    let (mut net, victim) = sparse();
-    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
-    tell(&mut net, pace::OBJECTION, 2, victim, State::Down);
-    assert_eq!(net.standing(0, victim).state, State::Down);
+fn two_down_reports_are_accepted_without_dialing() {
+    let (mut net, victim) = sparse_network();
+    report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    report(&mut net, config::REFUTATION_MIN, 2, victim, State::Down);
+    assert_eq!(net.status(0, victim).state, State::Down);
     assert!(!net.pairs.contains(&(0, victim)));
 }
 
 #[test]
-fn two_verdicts_leave_the_member_the_time_to_object() {
-    let (mut net, victim) = sparse();
-    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
-    tell(&mut net, pace::OBJECTION - MS, 2, victim, State::Down);
-    assert_eq!(net.standing(0, victim).state, State::Suspect);
+fn two_down_reports_still_allow_time_to_refute() {
+    let (mut net, victim) = sparse_network();
+    report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    report(&mut net, config::REFUTATION_MIN - MS, 2, victim, State::Down);
+    assert_eq!(net.status(0, victim).state, State::Suspect);
 }
 
 #[test]
-fn a_node_checks_the_verdict_of_one_peer_itself() {
-    let (mut net, victim) = sparse();
-    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
-    tell(&mut net, pace::OBJECTION, 1, victim, State::Down);
-    assert_eq!(net.standing(0, victim).state, State::Suspect);
+fn single_down_report_is_verified_by_probing() {
+    let (mut net, victim) = sparse_network();
+    report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    report(&mut net, config::REFUTATION_MIN, 1, victim, State::Down);
+    assert_eq!(net.status(0, victim).state, State::Suspect);
     assert!(!net.pairs.contains(&(0, victim)));
-    net.run(pace::SECOND_VERDICT - pace::OBJECTION);
+    net.run(config::SECOND_VERDICT - config::REFUTATION_MIN);
     assert!(net.pairs.contains(&(0, victim)));
 }
 
 #[test]
-fn a_verdict_counts_no_more_once_the_member_has_objected() {
-    let (mut net, victim) = sparse();
-    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
+fn refutation_cancels_an_earlier_down_report() {
+    let (mut net, victim) = sparse_network();
+    report(&mut net, Duration::ZERO, 1, victim, State::Down);
     net.core(victim).incarnation += 1;
-    tell(&mut net, MS, 3, victim, State::Suspect);
-    tell(&mut net, pace::OBJECTION, 2, victim, State::Down);
-    assert_eq!(net.standing(0, victim).state, State::Suspect);
+    report(&mut net, MS, 3, victim, State::Suspect);
+    report(&mut net, config::REFUTATION_MIN, 2, victim, State::Down);
+    assert_eq!(net.status(0, victim).state, State::Suspect);
 }
 
 #[test]
-fn a_node_that_keeps_all_members_checks_also_the_verdicts_of_two_peers() {
-    let mut net = Network::settled(33, 32);
-    tell(&mut net, Duration::ZERO, 1, 9, State::Down);
-    tell(&mut net, pace::OBJECTION, 2, 9, State::Down);
-    assert_eq!(net.standing(0, 9).state, State::Suspect);
+fn full_view_verifies_even_two_down_reports() {
+    let mut net = Network::converged(33, 32);
+    report(&mut net, Duration::ZERO, 1, 9, State::Down);
+    report(&mut net, config::REFUTATION_MIN, 2, 9, State::Down);
+    assert_eq!(net.status(0, 9).state, State::Suspect);
 }
 
 #[test]
-fn two_verdicts_do_not_count_against_a_member_that_has_just_answered() {
-    let (mut net, victim) = sparse();
-    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
-    net.run(pace::SECOND_VERDICT);
-    net.core(0).answered(id(victim));
-    tell(&mut net, MS, 2, victim, State::Down);
-    assert_eq!(net.standing(0, victim).state, State::Suspect);
+fn down_reports_are_ignored_after_a_recent_response() {
+    let (mut net, victim) = sparse_network();
+    report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    net.run(config::SECOND_VERDICT);
+    net.core(0).on_probe_ack(id(victim));
+    report(&mut net, MS, 2, victim, State::Down);
+    assert_eq!(net.status(0, victim).state, State::Suspect);
 }
 
 #[test]
-fn a_node_that_has_just_started_does_not_second_a_verdict() {
-    let (mut net, victim) = sparse();
+fn newly_started_node_does_not_gossip_down_reports() {
+    let (mut net, victim) = sparse_network();
     net.start(0, 2);
-    tell(&mut net, Duration::ZERO, 1, victim, State::Down);
-    assert_eq!(net.standing(0, victim).state, State::Down);
+    report(&mut net, Duration::ZERO, 1, victim, State::Down);
+    assert_eq!(net.status(0, victim).state, State::Down);
     let due = net.core(0).next_deadline().expect("it has news of the peer");
-    let sent = net.core(0).expired(Now { mono: due, wall_ms: 0 }).send;
-    let claims = sent.iter().flat_map(|(_, it)| Datagram::parse(it).expect("its own").claims);
+    let sent = net.core(0).on_timeout(Now { mono: due, wall_ms: 0 }).send;
+    let claims = sent.iter().flat_map(|(_, it)| Datagram::parse(it).expect("its own").updates);
     assert_eq!(claims.map(|claim| claim.state).collect::<Vec<_>>(), [State::Alive]);
 }
 
 #[test]
-fn one_member_alone_puts_out_nobody_however_often_it_says_so() {
-    let (mut net, victim) = sparse();
+fn repeated_reports_from_one_member_have_no_effect() {
+    let (mut net, victim) = sparse_network();
     (net.downs, net.delay) = (0, 30 * MS);
     for _ in 0..5 {
-        let verdict = net.core(victim).own_claim().but(State::Down);
+        let verdict = net.core(victim).own_update().with_state(State::Down);
         for _ in 0..20 {
             for to in (0..31).filter(|to| *to != victim) {
                 let news = net.gossip(31, to, verdict);

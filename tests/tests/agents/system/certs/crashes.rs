@@ -3,126 +3,144 @@
 use std::fs;
 
 use peerage_proto::api::certs::{Cert, Step};
-use peerage_tests::acme::{Call, Manners, Mishap, Setup, Site, serial};
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::acme::{AcmeFault, AcmeResource, AcmeSite, CaFeatures, SiteOptions, serial};
+use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
 use super::host;
 
 /// The ACME requests made between the steps `permitted` and `issued`.
-const CALLS: [Call; 5] =
-    [Call::NewOrder, Call::Authorization, Call::Challenge, Call::Finalize, Call::Certificate];
+const CALLS: [AcmeResource; 5] = [
+    AcmeResource::NewOrder,
+    AcmeResource::Authorization,
+    AcmeResource::Challenge,
+    AcmeResource::Finalize,
+    AcmeResource::Certificate,
+];
 
 /// The nodes that are killed. The first node stays up to respond to the CA and the test.
 const NAMED: [&str; 2] = ["pve-2", "pve-3"];
 
 #[test]
-fn a_killed_holder_costs_no_order_where_the_ca_reuses_them() {
-    let Some(mut site) = Site::of(3) else { return };
-    holders_die_before_and_after_each_request(&mut site, 1);
-    the_holder_dies_while_it_waits_for_its_permit(&mut site);
+fn crash_needs_no_new_order_if_ca_reuses_orders() {
+    let Some(mut site) = AcmeSite::of(3) else { return };
+    kill_holders_around_each_request(&mut site, 1);
+    kill_holder_waiting_for_permit(&mut site);
 }
 
 #[test]
-fn a_killed_holder_costs_at_most_one_order_at_a_plain_ca() {
-    let manners = Manners { has_ari: false, reuses_orders: false, ..Manners::default() };
-    let Some(mut site) = Site::with(3, Setup { manners, ..Setup::default() }) else { return };
-    holders_die_before_and_after_each_request(&mut site, 2);
-    let cert = a_node_dies_while_it_deploys(&mut site);
-    nodes_die_after_the_next_key_is_committed(&mut site, cert);
-    let orders = site.front.all(Call::NewOrder);
+fn crash_needs_at_most_one_new_order_otherwise() {
+    let manners = CaFeatures { has_ari: false, reuses_orders: false, ..CaFeatures::default() };
+    let Some(mut site) =
+        AcmeSite::with_options(3, SiteOptions { proxy_options: manners, ..SiteOptions::default() })
+    else {
+        return;
+    };
+    kill_holders_around_each_request(&mut site, 2);
+    let cert = kill_node_during_deploy(&mut site);
+    kill_nodes_after_next_key_is_committed(&mut site, cert);
+    let orders = site.front.all(AcmeResource::NewOrder);
     assert!(orders.iter().all(|order| order.payload.get("replaces").is_none()), "{orders:?}");
 }
 
-fn holders_die_before_and_after_each_request(site: &mut Site, orders_max: usize) {
-    let cases =
-        CALLS.iter().flat_map(|call| [(*call, Mishap::HoldRequest), (*call, Mishap::HoldReply)]);
+fn kill_holders_around_each_request(site: &mut AcmeSite, orders_max: usize) {
+    let cases = CALLS
+        .iter()
+        .flat_map(|call| [(*call, AcmeFault::HoldRequest), (*call, AcmeFault::HoldReply)]);
     let cases = Vec::from_iter(cases.map(|(call, mishap)| {
         let name = format!("{call:?}-{mishap:?}").to_lowercase();
-        let trap = site.front.once(call, &host(&name), mishap);
-        site.add(&name, json!({"nodes": NAMED, "folder": site.folder(&name)}));
+        let trap = site.front.fail_once(call, &host(&name), mishap);
+        site.add_cert(&name, json!({"nodes": NAMED, "folder": site.mounted_path(&name)}));
         (name, trap)
     }));
-    let holders =
-        Vec::from_iter(cases.iter().map(|(name, trap)| (name, site.node_at(trap.sprung()))));
+    let holders = Vec::from_iter(
+        cases.iter().map(|(name, trap)| (name, site.node_at(trap.wait_triggered()))),
+    );
 
     for node in [1, 2] {
         site.fleet[node].kill();
         for (name, _) in holders.iter().filter(|(_, holder)| *holder == node) {
-            site.fleet[0].cert_when(name, "is issued", |cert| !serial(cert).is_empty());
+            site.fleet[0].wait_for_cert(name, "is issued", |cert| !serial(cert).is_empty());
         }
         site.fleet[node].restart();
-        site.fleet.all_see_all();
+        site.fleet.wait_all_alive();
     }
 
     for (name, _) in &cases {
-        is_issued_once(site, name, &host(name), orders_max);
+        assert_issued_once(site, name, &host(name), orders_max);
     }
 }
 
-fn the_holder_dies_while_it_waits_for_its_permit(site: &mut Site) {
+fn kill_holder_waiting_for_permit(site: &mut AcmeSite) {
     // An open order for one of its names keeps the second certificate queued.
-    let trap = site.front.once(Call::NewOrder, &host("ahead"), Mishap::HoldRequest);
-    site.add("ahead", json!({"nodes": ["pve-1"]}));
-    trap.sprung();
+    let trap = site.front.fail_once(AcmeResource::NewOrder, &host("ahead"), AcmeFault::HoldRequest);
+    site.add_cert("ahead", json!({"nodes": ["pve-1"]}));
+    trap.wait_triggered();
     let names = [host("ahead"), host("queued")];
-    site.add("queued", json!({"names": names, "nodes": NAMED, "folder": site.folder("queued")}));
+    site.add_cert(
+        "queued",
+        json!({"names": names, "nodes": NAMED, "folder": site.mounted_path("queued")}),
+    );
     let is_queued = |cert: &Cert| cert.instances[0].step == Some(Step::Queued);
-    let holder = site.fleet[0].cert_when("queued", "waits", is_queued).instances.remove(0).holder;
+    let holder =
+        site.fleet[0].wait_for_cert("queued", "waits", is_queued).instances.remove(0).holder;
     let holder = site.fleet.iter().position(|it| Some(it.name()) == holder.as_deref()).unwrap();
 
     site.fleet[holder].kill();
     trap.release();
 
-    site.fleet[0].cert_when("queued", "is issued", |cert| !serial(cert).is_empty());
+    site.fleet[0].wait_for_cert("queued", "is issued", |cert| !serial(cert).is_empty());
     site.fleet[holder].restart();
-    is_issued_once(site, "queued", &names.join(","), 1);
+    assert_issued_once(site, "queued", &names.join(","), 1);
 }
 
-fn a_node_dies_while_it_deploys(site: &mut Site) -> Cert {
-    let (hold, runs) = (site.folder("hold"), site.folder("runs"));
+fn kill_node_during_deploy(site: &mut AcmeSite) -> Cert {
+    let (hold, runs) = (site.mounted_path("hold"), site.mounted_path("runs"));
     let script =
         format!("echo >>{}; while [ -e {} ]; do sleep 0.1; done", runs.display(), hold.display());
     site.allow(&format!("[command.slow]\nrun = ['sh', '-c', '{script}']\n"));
     fs::write(site.file(1, "hold"), "").unwrap();
-    site.add("deploy", json!({"nodes": NAMED, "folder": site.folder("deploy"), "reload": "slow"}));
+    site.add_cert(
+        "deploy",
+        json!({"nodes": NAMED, "folder": site.mounted_path("deploy"), "reload": "slow"}),
+    );
     until("the reload runs", LATER, || site.file(1, "runs").exists(), |runs| *runs);
 
     site.fleet[1].kill();
     fs::remove_file(site.file(1, "hold")).unwrap();
     site.fleet[1].restart();
 
-    let cert = is_issued_once(site, "deploy", &host("deploy"), 1);
+    let cert = assert_issued_once(site, "deploy", &host("deploy"), 1);
     let runs = fs::read_to_string(site.file(1, "runs")).unwrap().lines().count();
     assert_eq!(runs, 2, "a reload of unknown outcome is repeated");
     cert
 }
 
-fn nodes_die_after_the_next_key_is_committed(site: &mut Site, mut cert: Cert) {
+fn kill_nodes_after_next_key_is_committed(site: &mut AcmeSite, mut cert: Cert) {
     for node in [1, 2] {
-        site.fleet.converged();
+        site.fleet.wait_converged();
         site.fleet[node].kill();
 
         site.fleet[0].renew("deploy");
 
-        site.fleet[0].cert_when("deploy", "is issued", |new| serial(new) != serial(&cert));
+        site.fleet[0].wait_for_cert("deploy", "is issued", |new| serial(new) != serial(&cert));
         site.fleet[node].restart();
-        cert = site.fleet[0].renewed(&cert);
-        assert_eq!(site.deployed(1, "deploy"), site.deployed(2, "deploy"));
+        cert = site.fleet[0].wait_renewed(&cert);
+        assert_eq!(site.deployed_cert(1, "deploy"), site.deployed_cert(2, "deploy"));
     }
-    assert_eq!(site.front.accepted(Call::NewOrder, &host("deploy")), 3);
+    assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host("deploy")), 3);
 }
 
-fn is_issued_once(site: &Site, name: &str, names: &str, orders_max: usize) -> Cert {
-    let cert = site.fleet[0].valid(name);
-    let deployed = site.deployed(1, name);
-    assert_eq!(deployed, site.deployed(2, name), "{name}");
+fn assert_issued_once(site: &AcmeSite, name: &str, names: &str, orders_max: usize) -> Cert {
+    let cert = site.fleet[0].wait_valid(name);
+    let deployed = site.deployed_cert(1, name);
+    assert_eq!(deployed, site.deployed_cert(2, name), "{name}");
     assert_eq!(deployed.serial, serial(&cert), "{name}");
-    assert_eq!(site.front.accepted(Call::Finalize, names), 1, "certificates of {name}");
-    for request in site.front.requests(Call::Finalize, names) {
+    assert_eq!(site.front.accepted(AcmeResource::Finalize, names), 1, "certificates of {name}");
+    for request in site.front.requests(AcmeResource::Finalize, names) {
         assert_eq!(request.key(), deployed.key, "{name} had a second key");
     }
-    let orders = site.front.accepted(Call::NewOrder, names);
+    let orders = site.front.accepted(AcmeResource::NewOrder, names);
     assert!(orders <= orders_max, "{name} took {orders} orders");
     cert
 }

@@ -4,8 +4,8 @@
 use std::fs;
 
 use peerage_proto::api::certs::{CertState, Step};
-use peerage_tests::acme::{Call, Mishap, Setup, Site};
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::acme::{AcmeFault, AcmeResource, AcmeSite, SiteOptions};
+use peerage_tests::wait::{LATER, SOON, until};
 use serde_json::json;
 
 use super::host;
@@ -33,59 +33,64 @@ const HOOKS: [(&str, &str); 6] = [
 ];
 
 #[test]
-fn names_are_proved_in_dns_and_nothing_is_left_there() {
-    let Some(site) = Site::with(2, Setup { has_knot: true, ..Setup::default() }) else { return };
-    site.plugin("usual", json!({"self-check": "require"}));
-    apex_and_wildcard_stand_beside_a_foreign_value(&site);
+fn dns_challenges_validate_and_are_cleaned_up() {
+    let Some(site) =
+        AcmeSite::with_options(2, SiteOptions { has_knot: true, ..SiteOptions::default() })
+    else {
+        return;
+    };
+    site.add_plugin("usual", json!({"self-check": "require"}));
+    apex_and_wildcard_preserve_foreign_record(&site);
     a_cname_leads_to_the_alias(&site);
-    the_ca_is_not_asked_before_a_late_secondary_has_the_record(&site);
-    each_style_of_hook_works_and_one_that_hangs_fails_alone(&site);
+    validation_waits_for_lagging_secondary(&site);
+    all_hook_styles_work_and_hung_hook_is_isolated(&site);
 }
 
-fn apex_and_wildcard_stand_beside_a_foreign_value(site: &Site) {
+fn apex_and_wildcard_preserve_foreign_record(site: &AcmeSite) {
     let (record, names) = (host("_acme-challenge"), ["*.example.test", "example.test"]);
     site.knot().add(&record, "TXT foreign");
-    let trap = site.front.once(Call::Challenge, &names.join(","), Mishap::HoldRequest);
+    let trap =
+        site.front.fail_once(AcmeResource::Challenge, &names.join(","), AcmeFault::HoldRequest);
 
-    site.add("apex", json!({"names": names}));
+    site.add_cert("apex", json!({"names": names}));
 
-    trap.sprung();
+    trap.wait_triggered();
     assert_eq!(site.knot().records(&record, "TXT").len(), 3);
     trap.release();
-    assert_eq!(site.fleet[0].valid("apex").instances[0].leaf.as_ref().unwrap().names, names);
+    assert_eq!(site.fleet[0].wait_valid("apex").instances[0].leaf.as_ref().unwrap().names, names);
     until("ours are gone", SOON, || site.knot().records(&record, "TXT"), |it| *it == ["foreign"]);
 }
 
-fn a_cname_leads_to_the_alias(site: &Site) {
-    site.plugin("alias", json!({"alias": host("proofs"), "self-check": "require"}));
+fn a_cname_leads_to_the_alias(site: &AcmeSite) {
+    site.add_plugin("alias", json!({"alias": host("proofs"), "self-check": "require"}));
     for (name, plugin) in [("followed", "usual"), ("named", "alias")] {
-        site.knot().add(&record_of(name), &format!("CNAME {}.", record_of("proofs")));
-        site.add(name, json!({"plugin": plugin}));
-        site.fleet[0].valid(name);
+        site.knot().add(&challenge_record(name), &format!("CNAME {}.", challenge_record("proofs")));
+        site.add_cert(name, json!({"plugin": plugin}));
+        site.fleet[0].wait_valid(name);
     }
-    is_withdrawn(site, "proofs");
+    wait_until_withdrawn(site, "proofs");
 }
 
-fn the_ca_is_not_asked_before_a_late_secondary_has_the_record(site: &Site) {
+fn validation_waits_for_lagging_secondary(site: &AcmeSite) {
     let secondary = site.knot().secondary();
     let both = [site.knot().address, secondary.address];
-    site.plugin("patient", json!({"nameservers": both, "self-check-timeout": 60}));
-    site.plugin("hasty", json!({"nameservers": both, "self-check": "require"}));
+    site.add_plugin("patient", json!({"nameservers": both, "self-check-timeout": 60}));
+    site.add_plugin("hasty", json!({"nameservers": both, "self-check": "require"}));
 
-    site.add("late", json!({"plugin": "patient"}));
-    let published = || site.knot().records(&record_of("late"), "TXT");
+    site.add_cert("late", json!({"plugin": "patient"}));
+    let published = || site.knot().records(&challenge_record("late"), "TXT");
     until("the primary has it", LATER, published, |values| values.len() == 1);
-    site.add("too-late", json!({"plugin": "hasty", "retry": 600}));
+    site.add_cert("too-late", json!({"plugin": "hasty", "retry": 600}));
 
-    site.fleet[0].troubled("too-late", CertState::Failing, &secondary.address.to_string());
+    site.fleet[0].wait_cert_error("too-late", CertState::Failing, &secondary.address.to_string());
     assert_eq!(site.fleet[0].cert("late").instances[0].step, Some(Step::Challenged));
-    assert!(site.front.requests(Call::Challenge, &host("late")).is_empty());
+    assert!(site.front.requests(AcmeResource::Challenge, &host("late")).is_empty());
     secondary.refresh();
-    site.fleet[0].valid("late");
-    is_withdrawn(site, "too-late");
+    site.fleet[0].wait_valid("late");
+    wait_until_withdrawn(site, "too-late");
 }
 
-fn each_style_of_hook_works_and_one_that_hangs_fails_alone(site: &Site) {
+fn all_hook_styles_work_and_hung_hook_is_isolated(site: &AcmeSite) {
     let mut list =
         "[dns.hangs]\nstyle = 'peerage'\nrun = ['sh', '-c', 'sleep 600']\ntimeout = 1\n".to_owned();
     let names = HOOKS.map(|(style, body)| {
@@ -98,7 +103,7 @@ fn each_style_of_hook_works_and_one_that_hangs_fails_alone(site: &Site) {
             format!("[ \"$TOKEN\" = sesame ] || exit 1\n{update}{body}\n"),
         )
         .unwrap();
-        let script = site.folder(file);
+        let script = site.mounted_path(file);
         let run = match style {
             "acme.sh" => format!("run = [{script:?}]"),
             "certbot" => format!("run = ['sh', {script:?}]\ncleanup = ['sh', {script:?}, 'del']"),
@@ -109,27 +114,30 @@ fn each_style_of_hook_works_and_one_that_hangs_fails_alone(site: &Site) {
     });
     site.allow(&list);
 
-    site.plugin("hangs", json!({"type": "exec", "run": "hangs", "nodes": ["pve-2"]}));
-    site.add("hangs", json!({"plugin": "hangs", "retry": 600}));
+    site.add_plugin("hangs", json!({"type": "exec", "run": "hangs", "nodes": ["pve-2"]}));
+    site.add_cert("hangs", json!({"plugin": "hangs", "retry": 600}));
     for name in &names {
         let data = json!({"TOKEN": "sesame"});
-        site.plugin(name, json!({"type": "exec", "run": name, "data": data, "nodes": ["pve-2"]}));
-        site.add(name, json!({"plugin": name, "retry": 600}));
+        site.add_plugin(
+            name,
+            json!({"type": "exec", "run": name, "data": data, "nodes": ["pve-2"]}),
+        );
+        site.add_cert(name, json!({"plugin": name, "retry": 600}));
     }
 
     for name in &names {
-        site.fleet[0].valid(name);
-        is_withdrawn(site, name);
+        site.fleet[0].wait_valid(name);
+        wait_until_withdrawn(site, name);
     }
-    site.fleet[0].troubled("hangs", CertState::Failing, "hangs");
-    assert!(site.front.requests(Call::Challenge, &host("hangs")).is_empty());
+    site.fleet[0].wait_cert_error("hangs", CertState::Failing, "hangs");
+    assert!(site.front.requests(AcmeResource::Challenge, &host("hangs")).is_empty());
 }
 
-fn record_of(name: &str) -> String {
+fn challenge_record(name: &str) -> String {
     format!("_acme-challenge.{}", host(name))
 }
 
-fn is_withdrawn(site: &Site, name: &str) {
-    let values = || site.knot().records(&record_of(name), "TXT");
+fn wait_until_withdrawn(site: &AcmeSite, name: &str) {
+    let values = || site.knot().records(&challenge_record(name), "TXT");
     until(&format!("the record of {name} is gone"), SOON, values, Vec::is_empty);
 }

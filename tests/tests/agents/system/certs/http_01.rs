@@ -5,9 +5,9 @@ use std::fs;
 use std::net::TcpStream;
 
 use peerage_proto::api::certs::CertState;
-use peerage_tests::acme::{Call, Message, Mishap, Nginx, Site};
-use peerage_tests::patience::{SOON, until};
+use peerage_tests::acme::{AcmeFault, AcmeResource, AcmeSite, Message, Nginx};
 use peerage_tests::require_programs;
+use peerage_tests::wait::{SOON, until};
 use serde_json::json;
 
 use super::host;
@@ -15,108 +15,109 @@ use super::host;
 const CHALLENGES: &str = ".well-known/acme-challenge";
 
 #[test]
-fn any_node_answers_on_port_80_for_the_one_that_orders() {
-    let Some(mut site) = Site::of(3) else { return };
-    site.plugin("usual", json!({"self-check": "require"}));
+fn any_node_serves_http_challenges() {
+    let Some(mut site) = AcmeSite::of(3) else { return };
+    site.add_plugin("usual", json!({"self-check": "require"}));
     port_80_is_open_only_while_an_order_needs_it(&site);
     the_order_of_the_a_records_does_not_matter(&site);
-    the_pre_flight_names_the_fault_before_the_ca_is_asked(&site);
-    a_node_that_never_hears_the_token_answers(&mut site);
+    preflight_reports_fault_before_validation(&site);
+    partitioned_node_serves_unseen_token(&mut site);
 }
 
-fn port_80_is_open_only_while_an_order_needs_it(site: &Site) {
-    let connect = |node| site.lab.host(3).within(|| TcpStream::connect((site.address(node), 80)));
+fn port_80_is_open_only_while_an_order_needs_it(site: &AcmeSite) {
+    let connect =
+        |node| site.lab.host(3).run_inside(|| TcpStream::connect((site.address(node), 80)));
     let open = || [0, 1, 2].map(|node| connect(node).is_ok());
     assert_eq!(open(), [false; 3]);
-    site.dns().point(&host("port"), &[site.address(1)]);
-    let trap = site.front.once(Call::Challenge, &host("port"), Mishap::HoldRequest);
+    site.dns().add_addresses(&host("port"), &[site.address(1)]);
+    let trap = site.front.fail_once(AcmeResource::Challenge, &host("port"), AcmeFault::HoldRequest);
 
-    site.add("port", json!({"nodes": ["pve-1"]}));
+    site.add_cert("port", json!({"nodes": ["pve-1"]}));
 
-    trap.sprung();
+    trap.wait_triggered();
     for path in ["/".to_owned(), "/api/v1/status".to_owned(), format!("/{CHALLENGES}/%3Cb%3E")] {
-        let reply = Message::request("GET", &path, "").ask(&mut connect(1).unwrap()).unwrap();
+        let reply = Message::request("GET", &path, "").send(&mut connect(1).unwrap()).unwrap();
         assert_eq!(reply.status(), 404, "{path}");
     }
     trap.release();
-    site.fleet[0].valid("port");
+    site.fleet[0].wait_valid("port");
     until("port 80 is closed", SOON, open, |open| *open == [false; 3]);
 }
 
-fn the_order_of_the_a_records_does_not_matter(site: &Site) {
+fn the_order_of_the_a_records_does_not_matter(site: &AcmeSite) {
     let orders = [("abc", [0, 1, 2]), ("bca", [1, 2, 0]), ("cab", [2, 0, 1])];
     for (name, nodes) in orders {
-        site.dns().point(&host(name), &nodes.map(|node| site.address(node)));
-        site.add(name, json!({"shape": "node", "nodes": ["pve-1"]}));
+        site.dns().add_addresses(&host(name), &nodes.map(|node| site.address(node)));
+        site.add_cert(name, json!({"shape": "node", "nodes": ["pve-1"]}));
     }
     for (name, _) in orders {
-        site.fleet[0].valid(name);
-        assert_eq!(site.front.accepted(Call::NewOrder, &host(name)), 1, "{name}");
+        site.fleet[0].wait_valid(name);
+        assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host(name)), 1, "{name}");
     }
-    site.fleet[1].cli(&["acme", "plugin", "test", "usual", &host("abc")]).exits(0);
+    site.fleet[1].cli(&["acme", "plugin", "test", "usual", &host("abc")]).assert_exit(0);
 }
 
-fn the_pre_flight_names_the_fault_before_the_ca_is_asked(site: &Site) {
+fn preflight_reports_fault_before_validation(site: &AcmeSite) {
     let ipv6 = site.lab.addresses(2)[1];
     let closed =
         "table ip6 t {\nchain in {\ntype filter hook input priority 0\ntcp dport 80 drop\n}\n}\n";
     site.lab.host(2).nft(closed).unwrap();
-    site.dns().point(&host("six"), &[site.address(2), ipv6]);
-    site.dns().reserve(&host("caa"), "another-ca.test");
+    site.dns().add_addresses(&host("six"), &[site.address(2), ipv6]);
+    site.dns().add_caa(&host("caa"), "another-ca.test");
 
-    site.add("six", json!({"retry": 600}));
-    site.add("caa", json!({"retry": 600}));
+    site.add_cert("six", json!({"retry": 600}));
+    site.add_cert("caa", json!({"retry": 600}));
 
-    let cert = site.fleet[0].troubled("six", CertState::Failing, &ipv6.to_string());
+    let cert = site.fleet[0].wait_cert_error("six", CertState::Failing, &ipv6.to_string());
     let faults = cert.instances[0].findings.iter().filter(|finding| finding.fault.is_some());
     assert!(faults.clone().all(|fault| fault.target.contains(&ipv6.to_string())), "{cert:?}");
     let mut seen_from: Vec<_> = faults.map(|fault| fault.from.as_str()).collect();
     seen_from.sort_unstable();
     assert_eq!(seen_from, ["pve-1", "pve-2", "pve-3"]);
-    site.fleet[0].troubled("caa", CertState::Failing, "CAA");
+    site.fleet[0].wait_cert_error("caa", CertState::Failing, "CAA");
     for name in ["six", "caa"] {
-        assert_eq!(site.front.requests(Call::Challenge, &host(name)).len(), 0, "{name}");
+        assert_eq!(site.front.requests(AcmeResource::Challenge, &host(name)).len(), 0, "{name}");
     }
 }
 
-fn a_node_that_never_hears_the_token_answers(site: &mut Site) {
-    site.plugin("blind", json!({"self-check": "off"}));
-    site.dns().point(&host("deaf"), &[site.address(1)]);
-    let trap = site.front.once(Call::NewOrder, &host("deaf"), Mishap::HoldRequest);
-    site.add("deaf", json!({"nodes": ["pve-1"], "plugin": "blind"}));
-    trap.sprung();
+fn partitioned_node_serves_unseen_token(site: &mut AcmeSite) {
+    site.add_plugin("blind", json!({"self-check": "off"}));
+    site.dns().add_addresses(&host("deaf"), &[site.address(1)]);
+    let trap = site.front.fail_once(AcmeResource::NewOrder, &host("deaf"), AcmeFault::HoldRequest);
+    site.add_cert("deaf", json!({"nodes": ["pve-1"], "plugin": "blind"}));
+    trap.wait_triggered();
 
     site.lab.partition(&[&[0], &[1, 2]]);
     trap.release();
 
-    site.fleet[0].valid("deaf");
-    assert_eq!(site.front.accepted(Call::NewOrder, &host("deaf")), 1);
+    site.fleet[0].wait_valid("deaf");
+    assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host("deaf")), 1);
 }
 
 #[test]
-fn nodes_answer_through_the_nginx_that_holds_their_port_80() {
+fn challenges_are_served_through_nginx() {
     require_programs(&["nginx"]);
-    let Some(site) = Site::of(3) else { return };
+    let Some(site) = AcmeSite::of(3) else { return };
     let files = format!("listen 80; root {};", site.file(1, "www").display());
     let proxy = format!(
         "listen 80; location /{CHALLENGES}/ {{ proxy_pass http://127.0.0.1:4780; proxy_set_header Host $host; }}"
     );
     let _servers =
         [(1, files), (2, proxy)].map(|(node, it)| Nginx::start(site.lab.host(node), 80, &it));
-    site.plugin(
+    site.add_plugin(
         "files",
-        json!({"type": "webroot", "path": site.folder("www"), "self-check": "require"}),
+        json!({"type": "webroot", "path": site.mounted_path("www"), "self-check": "require"}),
     );
-    site.plugin("proxy", json!({"type": "proxy", "self-check": "require"}));
+    site.add_plugin("proxy", json!({"type": "proxy", "self-check": "require"}));
 
     for (name, node) in [("files", 1), ("proxy", 2)] {
-        site.dns().point(&host(name), &[site.address(node)]);
-        site.add(name, json!({"plugin": name, "nodes": ["pve-1"]}));
+        site.dns().add_addresses(&host(name), &[site.address(node)]);
+        site.add_cert(name, json!({"plugin": name, "nodes": ["pve-1"]}));
     }
 
     for name in ["files", "proxy"] {
-        site.fleet[0].valid(name);
-        assert_eq!(site.front.accepted(Call::NewOrder, &host(name)), 1, "{name}");
+        site.fleet[0].wait_valid(name);
+        assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host(name)), 1, "{name}");
     }
     let left = || fs::read_dir(site.file(1, "www").join(CHALLENGES)).map_or(0, Iterator::count);
     until("the webroot is empty", SOON, left, |files| *files == 0);

@@ -5,16 +5,16 @@
 
 mod accounts;
 mod authority;
-mod bad_days;
+mod ca_failures;
 mod crashes;
 mod dns_01;
 mod http_01;
-mod pages;
 mod plugin_tests;
 mod renewals;
 mod serving;
 mod shapes;
 mod sharing;
+mod web_ui;
 
 use peerage_tests::Agent;
 use serde_json::Value;
@@ -23,7 +23,7 @@ fn is_full() -> bool {
     std::env::var("PEERAGE_FULL").is_ok_and(|value| value == "1")
 }
 
-/// Returns the DNS name that `Site::add` gives a certificate.
+/// Returns the DNS name that `Site::add_cert` gives a certificate.
 fn host(name: &str) -> String {
     format!("{name}.example.test")
 }
@@ -35,6 +35,6 @@ fn notice(agent: &Agent) -> String {
     notices.filter(|notice| notice["kind"] == "certificates").map(Value::to_string).collect()
 }
 
-fn page_port(agent: &Agent) -> u16 {
+fn web_port(agent: &Agent) -> u16 {
     serde_json::from_value(agent.status()["web"]["port"].clone()).unwrap()
 }

@@ -9,54 +9,54 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use peerage_proto::certs::Finding;
-use peerage_tests::acme::{Nginx, Setup, Site};
+use peerage_tests::acme::{AcmeSite, Nginx, SiteOptions};
 use peerage_tests::require_programs;
 
 const NAME: &str = "www.example.test";
 const RECORD: &str = "_acme-challenge.www.example.test";
 
 #[test]
-fn three_nodes_ask_every_address_and_the_port_closes_afterwards() {
-    let Some(site) = Site::of(4) else { return };
+fn three_nodes_check_each_address_then_port_closes() {
+    let Some(site) = AcmeSite::of(4) else { return };
     let addresses = [site.lab.addresses(1), site.lab.addresses(3)].concat();
-    site.dns().point(NAME, &addresses);
+    site.dns().add_addresses(NAME, &addresses);
 
-    assert_eq!(passed(&site, "usual", NAME).len(), 3 * addresses.len());
+    assert_eq!(assert_passes(&site, "usual", NAME).len(), 3 * addresses.len());
     for address in addresses {
-        assert_eq!(passed(&site, "usual", &address.to_string()).len(), 3);
-        assert!(site.lab.host(0).within(|| TcpStream::connect((address, 80))).is_err());
+        assert_eq!(assert_passes(&site, "usual", &address.to_string()).len(), 3);
+        assert!(site.lab.host(0).run_inside(|| TcpStream::connect((address, 80))).is_err());
     }
 }
 
 #[test]
-fn neither_a_silent_peer_nor_a_missing_route_takes_the_whole_patience() {
-    let Some(site) = Site::of(3) else { return };
-    site.plugin("usual", json!({"self-check-timeout": 60}));
-    site.dns().point("six.example.test", &["2001:db8:dead::1".parse().unwrap()]);
+fn silent_peer_or_missing_route_skips_full_timeout() {
+    let Some(site) = AcmeSite::of(3) else { return };
+    site.add_plugin("usual", json!({"self-check-timeout": 60}));
+    site.dns().add_addresses("six.example.test", &["2001:db8:dead::1".parse().unwrap()]);
 
     let began = Instant::now();
-    fails(&site, "usual", "six.example.test", "no IPv6 route");
+    assert_fails(&site, "usual", "six.example.test", "no IPv6 route");
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     site.fleet[2].pause();
-    assert_eq!(passed(&site, "usual", NAME).len(), 2);
+    assert_eq!(assert_passes(&site, "usual", NAME).len(), 2);
 }
 
 #[test]
-fn a_node_whose_port_is_taken_fails_only_the_names_that_point_to_it() {
+fn occupied_port_fails_only_names_of_that_node() {
     require_programs(&["nginx"]);
-    let Some(site) = Site::of(2) else { return };
+    let Some(site) = AcmeSite::of(2) else { return };
     let _nginx = Nginx::start(site.lab.host(1), 80, "listen 80; return 200 confidential;");
-    site.dns().point("taken.example.test", &[site.address(1)]);
+    site.dns().add_addresses("taken.example.test", &[site.address(1)]);
 
-    passed(&site, "usual", NAME);
-    let words = fails(&site, "usual", "taken.example.test", "nodes that do not answer");
+    assert_passes(&site, "usual", NAME);
+    let words = assert_fails(&site, "usual", "taken.example.test", "nodes that do not answer");
     assert!(!words.contains("confidential"), "{words}");
 }
 
 #[test]
-fn redirects_lead_to_a_webroot_or_a_proxy_and_a_loop_is_told() {
+fn redirects_are_followed_and_loops_reported() {
     require_programs(&["nginx"]);
-    let Some(site) = Site::of(2) else { return };
+    let Some(site) = AcmeSite::of(2) else { return };
     let (www, made) =
         (site.file(1, "www"), rcgen::generate_simple_self_signed(["other".into()]).unwrap());
     let pem = site.file(1, "tls.pem");
@@ -70,62 +70,69 @@ fn redirects_lead_to_a_webroot_or_a_proxy_and_a_loop_is_told() {
     );
     let _nginx = Nginx::start(site.lab.host(1), 80, &server);
     for name in [NAME, "tls.example.test", "loop.example.test"] {
-        site.dns().point(name, &[site.address(1)]);
+        site.dns().add_addresses(name, &[site.address(1)]);
     }
-    site.plugin("files", json!({"type": "webroot", "path": site.folder("www")}));
-    site.plugin("behind", json!({"type": "proxy"}));
+    site.add_plugin("files", json!({"type": "webroot", "path": site.mounted_path("www")}));
+    site.add_plugin("behind", json!({"type": "proxy"}));
 
-    passed(&site, "behind", NAME);
-    passed(&site, "files", NAME);
-    fails(&site, "behind", "loop.example.test", "more than 10 times");
+    assert_passes(&site, "behind", NAME);
+    assert_passes(&site, "files", NAME);
+    assert_fails(&site, "behind", "loop.example.test", "more than 10 times");
     assert_eq!(fs::read_dir(www.join(".well-known/acme-challenge")).map_or(0, Iterator::count), 0);
 }
 
 #[test]
-fn an_update_follows_a_cname_and_spares_values_that_fill_more_than_a_datagram() {
-    let Some(site) = with_knot() else { return };
+fn update_follows_cname_and_keeps_large_record_set() {
+    let Some(site) = site_with_knot() else { return };
     site.knot().add(RECORD, "CNAME proofs.example.test.");
     for letter in ["a", "b", "c"] {
         site.knot().add("proofs.example.test", &format!("TXT {}", letter.repeat(250)));
     }
 
-    assert_eq!(passed(&site, "usual", &format!("*.{NAME}")).len(), 2);
+    assert_eq!(assert_passes(&site, "usual", &format!("*.{NAME}")).len(), 2);
     assert_eq!(site.knot().records("proofs.example.test", "TXT").len(), 3);
 }
 
 #[test]
-fn a_wrong_key_a_foreign_zone_and_a_missing_cname_are_named() {
-    let Some(site) = with_knot() else { return };
-    site.plugin("secret", json!({"key": "d3Jvbmc="}));
-    site.plugin("name", json!({"key-name": "other"}));
-    site.plugin("alias", json!({"alias": "proofs.example.test"}));
+fn errors_name_wrong_key_zone_or_missing_cname() {
+    let Some(site) = site_with_knot() else { return };
+    site.add_plugin("secret", json!({"key": "d3Jvbmc="}));
+    site.add_plugin("name", json!({"key-name": "other"}));
+    site.add_plugin("alias", json!({"alias": "proofs.example.test"}));
 
-    fails(&site, "secret", NAME, "BADSIG");
-    fails(&site, "name", NAME, "BADKEY");
-    fails(&site, "usual", "foreign.test", "does not serve");
-    fails(&site, "alias", NAME, "add a CNAME");
+    assert_fails(&site, "secret", NAME, "BADSIG");
+    assert_fails(&site, "name", NAME, "BADKEY");
+    assert_fails(&site, "usual", "foreign.test", "does not serve");
+    assert_fails(&site, "alias", NAME, "add a CNAME");
     site.knot().add(RECORD, "CNAME _acme-challenge.proofs.example.test.");
-    passed(&site, "alias", NAME);
+    assert_passes(&site, "alias", NAME);
 }
 
 #[test]
-fn name_servers_are_found_by_their_ns_records_and_one_without_a_route_is_no_fault() {
-    let Some(site) = with_knot() else { return };
+fn ns_lookup_tolerates_unroutable_server() {
+    let Some(site) = site_with_knot() else { return };
     let knot = site.knot().address;
     site.knot().add("ns.example.test", "AAAA 2001:db8:dead::53");
-    let socket = site.lab.host(0).within(|| UdpSocket::bind((site.address(0), 0))).unwrap();
-    site.plugin("walk", json!({"nameservers": [], "resolvers": [socket.local_addr().unwrap()]}));
-    let upstream = site.lab.host(0).within(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
-    thread::spawn(move || resolve(&socket, &upstream, knot));
+    let socket = site.lab.host(0).run_inside(|| UdpSocket::bind((site.address(0), 0))).unwrap();
+    site.add_plugin(
+        "walk",
+        json!({"nameservers": [], "resolvers": [socket.local_addr().unwrap()]}),
+    );
+    let upstream = site.lab.host(0).run_inside(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    thread::spawn(move || run_resolver(&socket, &upstream, knot));
 
-    let findings = passed(&site, "walk", NAME);
+    let findings = assert_passes(&site, "walk", NAME);
     assert_eq!(findings[0].target, format!("TXT at {knot}"));
     assert!(findings[1].target.contains("no IPv6 route"), "{findings:?}");
 }
 
 /// Forwards DNS queries to `server` and sets the RA (recursion available) flag in the replies,
 /// until a read times out.
-fn resolve(socket: &UdpSocket, upstream: &UdpSocket, server: SocketAddr) -> std::io::Result<()> {
+fn run_resolver(
+    socket: &UdpSocket,
+    upstream: &UdpSocket,
+    server: SocketAddr,
+) -> std::io::Result<()> {
     const RECURSION_AVAILABLE: u8 = 0x80;
     let mut message = [0; 512];
     for each in [socket, upstream] {
@@ -140,23 +147,23 @@ fn resolve(socket: &UdpSocket, upstream: &UdpSocket, server: SocketAddr) -> std:
     }
 }
 
-fn with_knot() -> Option<Site> {
-    Site::with(2, Setup { has_knot: true, ..Setup::default() })
+fn site_with_knot() -> Option<AcmeSite> {
+    AcmeSite::with_options(2, SiteOptions { has_knot: true, ..SiteOptions::default() })
 }
 
 #[track_caller]
-fn passed(site: &Site, plugin: &str, domain: &str) -> Vec<Finding> {
-    tested(site, plugin, domain).unwrap()
+fn assert_passes(site: &AcmeSite, plugin: &str, domain: &str) -> Vec<Finding> {
+    run_plugin_test(site, plugin, domain).unwrap()
 }
 
 #[track_caller]
-fn fails(site: &Site, plugin: &str, domain: &str, with: &str) -> String {
-    let words = tested(site, plugin, domain).unwrap_err();
+fn assert_fails(site: &AcmeSite, plugin: &str, domain: &str, with: &str) -> String {
+    let words = run_plugin_test(site, plugin, domain).unwrap_err();
     assert!(words.contains(with), "{words}");
     words
 }
 
-fn tested(site: &Site, plugin: &str, domain: &str) -> Result<Vec<Finding>, String> {
+fn run_plugin_test(site: &AcmeSite, plugin: &str, domain: &str) -> Result<Vec<Finding>, String> {
     let (path, body) = (format!("acme/plugins/{plugin}/test"), json!({"domain": domain}));
     let mut answer =
         site.fleet[0].client().post(&path, &body).map_err(|error| format!("{error:?}"))?;

@@ -4,35 +4,41 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_proto::api::certs::CertState;
-use peerage_tests::acme::{Call, Manners, Nginx, Policy, Setup, Site, Visit, serial, watch};
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::acme::{
+    AcmeResource, AcmeSite, CaFeatures, Nginx, PebbleConfig, SiteOptions, VerifiedClient,
+    poll_slowly, serial,
+};
 use peerage_tests::require_programs;
+use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
 use super::{host, is_full, notice};
 
 #[test]
-fn a_client_of_nginx_never_fails_while_short_certificates_are_renewed() {
+fn nginx_clients_never_fail_during_renewals() {
     let (validity_seconds, renewals) = if is_full() { (60, 20) } else { (14, 2) };
-    let policy = Policy { validity_seconds, ..Policy::default() };
-    let manners = Manners { has_ari: false, ..Manners::default() };
-    let Some((site, _nginx)) = served(Setup { policy, manners, ..Setup::default() }) else {
+    let policy = PebbleConfig { validity_seconds, ..PebbleConfig::default() };
+    let manners = CaFeatures { has_ari: false, ..CaFeatures::default() };
+    let Some((site, _nginx)) =
+        site_with_nginx(SiteOptions { policy, proxy_options: manners, ..SiteOptions::default() })
+    else {
         return;
     };
     let (root, mut serials) = (site.pebble.root(), BTreeSet::new());
 
-    watch(
+    poll_slowly(
         "it is renewed again and again",
         Duration::from_secs(validity_seconds * renewals),
         || {
-            let mut visit = Visit::to(site.lab.host(0), 443, &host("www"), &root).unwrap();
+            let mut visit =
+                VerifiedClient::connect(site.lab.host(0), 443, &host("www"), &root).unwrap();
             assert_eq!(visit.get("/").unwrap().status(), 200);
             serials.insert(visit.serial());
             if serials.len() as u64 > renewals { Ok(()) } else { Err(serials.len()) }
         },
     );
 
-    let requests = site.front.all(Call::Finalize);
+    let requests = site.front.all(AcmeResource::Finalize);
     let keys = BTreeSet::from_iter(requests.iter().map(|request| request.key()));
     assert_eq!(keys.len(), requests.len(), "each certificate has a new key");
     for pair in requests.windows(2) {
@@ -41,60 +47,62 @@ fn a_client_of_nginx_never_fails_while_short_certificates_are_renewed() {
             "it was renewed early"
         );
     }
-    assert!(site.front.all(Call::Revoke).is_empty());
+    assert!(site.front.all(AcmeResource::Revoke).is_empty());
 }
 
 #[test]
-fn a_broken_nginx_is_told_and_retried_until_it_serves_the_new_certificate() {
-    let Some((site, nginx)) = served(Setup::default()) else { return };
+fn failed_nginx_reload_is_reported_and_retried() {
+    let Some((site, nginx)) = site_with_nginx(SiteOptions::default()) else { return };
     let (agent, root) = (&site.fleet[0], site.pebble.root());
-    let served = || Visit::to(site.lab.host(0), 443, &host("www"), &root).unwrap().serial();
-    let old = agent.valid("www");
+    let served =
+        || VerifiedClient::connect(site.lab.host(0), 443, &host("www"), &root).unwrap().serial();
+    let old = agent.wait_valid("www");
     nginx.configure("nonsense;");
 
     agent.renew("www");
 
-    let issued = agent.troubled("www", CertState::Undeployed, "nonsense");
+    let issued = agent.wait_cert_error("www", CertState::Undeployed, "nonsense");
     assert_ne!(serial(&issued), serial(&old));
     assert_eq!(served(), serial(&old));
     until("a notice names it", LATER, || notice(agent), |notice| notice.contains("www"));
 
-    nginx.configure(&server(&site));
-    let cured = agent.valid("www");
+    nginx.configure(&nginx_config(&site));
+    let cured = agent.wait_valid("www");
     until("nginx serves it", LATER, served, |served| served == serial(&issued));
-    assert_eq!(site.front.accepted(Call::NewOrder, &host("www")), 2);
+    assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host("www")), 2);
     until("the notice ends", LATER, || notice(agent), String::is_empty);
-    let events = agent.cli(&["events", "--json"]).exits(0).stdout;
+    let events = agent.cli(&["events", "--json"]).assert_exit(0).stdout;
     for words in ["nonsense", serial(&cured)] {
-        let tells = |line: &str| line.contains(r#""kind":"certificate""#) && line.contains(words);
-        assert!(events.lines().any(tells), "{words} is not in {events}");
+        let is_match =
+            |line: &str| line.contains(r#""kind":"certificate""#) && line.contains(words);
+        assert!(events.lines().any(is_match), "{words} is not in {events}");
     }
     let metrics = agent.client().get("/metrics").unwrap();
     let line = metrics.as_str().unwrap().lines().find(|line| {
         line.starts_with("peerage_certificate_expiry_seconds{") && line.contains(r#"name="www""#)
     });
     let seconds: f64 = line.unwrap().rsplit(' ').next().unwrap().parse().unwrap();
-    assert_eq!(seconds as u64 * 1000, site.deployed(0, "www-tls").until_ms);
+    assert_eq!(seconds as u64 * 1000, site.deployed_cert(0, "www-tls").until_ms);
 
     // The port check detects a reload that succeeds but has no effect.
     site.allow("[command.nginx]\nrun = ['true']\n");
     agent.renew("www");
-    agent.troubled("www", CertState::Undeployed, "127.0.0.1:443");
+    agent.wait_cert_error("www", CertState::Undeployed, "127.0.0.1:443");
 }
 
 /// Starts one node whose nginx serves the certificate `www`.
-fn served(setup: Setup) -> Option<(Site, Nginx)> {
+fn site_with_nginx(setup: SiteOptions) -> Option<(AcmeSite, Nginx)> {
     require_programs(&["nginx"]);
-    let site = Site::with(1, setup)?;
-    site.add("www", json!({"shape": "node", "folder": site.folder("www-tls")}));
-    site.fleet[0].valid("www");
-    let nginx = Nginx::start(site.lab.host(0), 443, &server(&site));
+    let site = AcmeSite::with_options(1, setup)?;
+    site.add_cert("www", json!({"shape": "node", "folder": site.mounted_path("www-tls")}));
+    site.fleet[0].wait_valid("www");
+    let nginx = Nginx::start(site.lab.host(0), 443, &nginx_config(&site));
     site.allow(&nginx.reload_command());
     site.fleet[0].set_cert("www", json!({"reload": "nginx", "check": "127.0.0.1:443"}));
     Some((site, nginx))
 }
 
-fn server(site: &Site) -> String {
+fn nginx_config(site: &AcmeSite) -> String {
     let folder = site.file(0, "www-tls/current");
     format!(
         "listen 443 ssl; ssl_certificate {0}/fullchain.pem; ssl_certificate_key {0}/privkey.pem; return 200;",

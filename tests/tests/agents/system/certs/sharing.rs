@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
-use peerage_tests::acme::{Call, Site, serial};
+use peerage_tests::acme::{AcmeResource, AcmeSite, serial};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
@@ -16,30 +16,33 @@ use super::host;
 const SCALAR: std::ops::Range<usize> = 36..68;
 
 #[test]
-fn a_shared_key_is_on_the_named_nodes_only_and_is_replaced_when_one_is_dropped() {
-    let Some(site) = Site::of(3) else { return };
+fn shared_key_is_limited_to_named_nodes_and_rotated() {
+    let Some(site) = AcmeSite::of(3) else { return };
     let agent = &site.fleet[0];
-    site.add("tls", json!({"nodes": ["pve-1", "pve-2"], "folder": site.folder("tls")}));
-    site.add("own", json!({"nodes": ["pve-2"], "shape": "node", "folder": site.folder("own")}));
-    let first = agent.valid("tls");
-    agent.valid("own");
-    assert_eq!(have_key(&site, "tls"), [true, true, false]);
-    assert_eq!(have_key(&site, "own"), [false, true, false]);
+    site.add_cert("tls", json!({"nodes": ["pve-1", "pve-2"], "folder": site.mounted_path("tls")}));
+    site.add_cert(
+        "own",
+        json!({"nodes": ["pve-2"], "shape": "node", "folder": site.mounted_path("own")}),
+    );
+    let first = agent.wait_valid("tls");
+    agent.wait_valid("own");
+    assert_eq!(nodes_with_key(&site, "tls"), [true, true, false]);
+    assert_eq!(nodes_with_key(&site, "own"), [false, true, false]);
 
     agent.set_cert("tls", json!({"nodes": ["pve-1", "pve-2", "pve-3"]}));
-    agent.cert_when("tls", "is on three nodes", |cert| cert.deployed == 3);
-    assert_eq!(site.deployed(2, "tls").serial, serial(&first));
-    assert_eq!(site.front.accepted(Call::NewOrder, &host("tls")), 1);
+    agent.wait_for_cert("tls", "is on three nodes", |cert| cert.deployed == 3);
+    assert_eq!(site.deployed_cert(2, "tls").serial, serial(&first));
+    assert_eq!(site.front.accepted(AcmeResource::NewOrder, &host("tls")), 1);
 
     agent.set_cert("tls", json!({"nodes": ["pve-2", "pve-3"]}));
-    agent.renewed(&first);
-    assert_eq!(have_key(&site, "tls"), [false, true, true]);
+    agent.wait_renewed(&first);
+    assert_eq!(nodes_with_key(&site, "tls"), [false, true, true]);
 }
 
 /// Returns, for each node, whether any of its files contains the key deployed on the second node.
 /// Asserts that no log, backup or export does.
-fn have_key(site: &Site, folder: &str) -> [bool; 3] {
-    site.fleet.converged();
+fn nodes_with_key(site: &AcmeSite, folder: &str) -> [bool; 3] {
+    site.fleet.wait_converged();
     let file = site.file(1, folder).join("current/privkey.pem");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let pem = fs::read_to_string(file).unwrap();
@@ -50,9 +53,9 @@ fn have_key(site: &Site, folder: &str) -> [bool; 3] {
     [0, 1, 2].map(|node| {
         let agent = &site.fleet[node];
         let (backup, export) = (agent.file("backup"), agent.file("export"));
-        agent.cli(&["backup", "--force", backup.to_str().unwrap()]).exits(0);
-        fs::write(&export, agent.cli(&["settings", "export"]).exits(0).stdout).unwrap();
-        let found = search(&agent.file(""), &forms);
+        agent.cli(&["backup", "--force", backup.to_str().unwrap()]).assert_exit(0);
+        fs::write(&export, agent.cli(&["settings", "export"]).assert_exit(0).stdout).unwrap();
+        let found = find_files_containing(&agent.file(""), &forms);
         let is_public =
             |file: &PathBuf| [&backup, &export, &agent.file("agent.log")].contains(&file);
         assert!(!found.iter().any(is_public), "{found:?}");
@@ -60,9 +63,12 @@ fn have_key(site: &Site, folder: &str) -> [bool; 3] {
     })
 }
 
-fn search(path: &Path, forms: &[&[u8]]) -> Vec<PathBuf> {
+fn find_files_containing(path: &Path, forms: &[&[u8]]) -> Vec<PathBuf> {
     if let Ok(entries) = fs::read_dir(path) {
-        return entries.flatten().flat_map(|entry| search(&entry.path(), forms)).collect();
+        return entries
+            .flatten()
+            .flat_map(|entry| find_files_containing(&entry.path(), forms))
+            .collect();
     }
     let bytes = fs::read(path).unwrap_or_default();
     let has = |form: &&[u8]| bytes.windows(form.len()).any(|part| part == *form);

@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use peerage_tests::hosts::{Host, Kit, Site};
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::hosts::{Host, HostKit, Site};
+use peerage_tests::wait::{LATER, until};
 
 const FOLDER: &str = "[[folder]]\npath = '/etc/app'\nsecrets = true\n";
 
@@ -17,9 +17,9 @@ const WATCH: &str = r"while :; do
 done";
 
 #[test]
-fn a_certificate_reaches_only_listed_folders_and_units_and_its_key_is_never_open() {
-    let Some(kit) = Kit::here() else { return };
-    let site = Site::founded(&kit, 1);
+fn deploy_respects_allowlist_and_keeps_key_private() {
+    let Some(kit) = HostKit::detect() else { return };
+    let site = Site::with_cluster(&kit, 1);
     let host = &site[0];
     host.shell("mkdir /etc/app && peerage ca init --permit example.org");
     host.shell(
@@ -27,7 +27,7 @@ fn a_certificate_reaches_only_listed_folders_and_units_and_its_key_is_never_open
     );
     fs::write(host.path("/etc/watch"), WATCH).expect("root can write it");
     host.shell("systemd-run --unit=watch sh /etc/watch");
-    list(host, FOLDER);
+    write_allowlist(host, FOLDER);
 
     let add =
         "peerage cert add app app.example.org --ca internal --no-wait reload=reload-app retry=1";
@@ -38,16 +38,18 @@ fn a_certificate_reaches_only_listed_folders_and_units_and_its_key_is_never_open
     until("the unit is refused", LATER, shown, |it| it.contains("allows no command reload-app"));
     host.shell("test ! -e /etc/other; test ! -e /run/reloaded");
 
-    list(host, &format!("{FOLDER}{RELOAD}"));
+    write_allowlist(host, &format!("{FOLDER}{RELOAD}"));
     host.shell(&format!("{add} folder=/etc/app/tls group=www-data mode=0640"));
-    let state =
-        || said(host, "ls /run/reloaded; stat -c '%U %G %a' /etc/app/tls/current/privkey.pem");
+    let state = || {
+        shell_output(host, "ls /run/reloaded; stat -c '%U %G %a' /etc/app/tls/current/privkey.pem")
+    };
     until("it is deployed", LATER, state, |it| it == "/run/reloaded\nroot www-data 640\n");
     host.shell("peerage ca export >/run/ca.pem");
     host.shell("openssl verify -CAfile /run/ca.pem /etc/app/tls/current/cert.pem");
     let reads = |user: &str| {
         let as_user = format!("setpriv --reuid={user} --regid={user} --clear-groups");
-        said(host, &format!("{as_user} cat /etc/app/tls/current/privkey.pem")).contains("KEY-----")
+        shell_output(host, &format!("{as_user} cat /etc/app/tls/current/privkey.pem"))
+            .contains("KEY-----")
     };
     assert!(reads("www-data") && !reads("peerage"));
 
@@ -74,52 +76,54 @@ fn a_certificate_reaches_only_listed_folders_and_units_and_its_key_is_never_open
 }
 
 #[test]
-fn the_agent_has_port_80_only_if_root_allows_it_and_only_while_it_proves_a_name() {
-    let Some(kit) = Kit::here() else { return };
-    let site = Site::founded(&kit, 1);
+fn port_80_needs_allowlist_and_is_held_only_briefly() {
+    let Some(kit) = HostKit::detect() else { return };
+    let site = Site::with_cluster(&kit, 1);
     let host = &site[0];
     host.shell("peerage acme plugin add own standalone self-check-timeout=2");
     let test = "peerage acme plugin test own 127.0.0.1 --json";
-    let refused = said(host, test);
+    let refused = shell_output(host, test);
     assert!(refused.contains("[http-01]"), "{refused}");
 
-    list(host, "[http-01]\n");
+    write_allowlist(host, "[http-01]\n");
     host.shell(test);
     // Port 80 in the state LISTEN (proc_net(5)).
-    let listeners = || said(host, "grep -hs ':0050 0*:0000 0A' /proc/net/tcp /proc/net/tcp6");
+    let listeners =
+        || shell_output(host, "grep -hs ':0050 0*:0000 0A' /proc/net/tcp /proc/net/tcp6");
     until("the port is free again", LATER, listeners, String::is_empty);
 
     host.shell("systemd-run --unit=web systemd-socket-activate --listen=80 --accept /bin/true");
     until("a web server has the port", LATER, listeners, |it| !it.is_empty());
-    let refused = said(host, test);
+    let refused = shell_output(host, test);
     assert!(refused.contains("port 80 is in use"), "{refused}");
 }
 
 #[test]
 fn a_dns_hook_reaches_the_network_from_the_sandbox() {
-    let Some(kit) = Kit::here() else { return };
-    let site = Site::founded(&kit, 1);
+    let Some(kit) = HostKit::detect() else { return };
+    let site = Site::with_cluster(&kit, 1);
     let host = &site[0];
     let provider =
         "dns_xx_add() { : >$HTTP_HEADER && : </dev/tcp/127.0.0.1/8053 && echo $1 >/run/added; }";
     fs::write(host.path("/etc/dns_xx.sh"), provider).expect("root can write it");
-    list(host, "[dns.xx]\nstyle = 'acme.sh'\nrun = ['/etc/dns_xx.sh']\n");
+    write_allowlist(host, "[dns.xx]\nstyle = 'acme.sh'\nrun = ['/etc/dns_xx.sh']\n");
     host.shell(
         "systemd-run --unit=api systemd-socket-activate --listen=127.0.0.1:8053 --accept /bin/true",
     );
     host.shell("peerage acme plugin add xx exec run=xx alias=example.org self-check-timeout=0 resolvers=127.0.0.1:53");
 
     // The pre-flight fails, since there is no name server here.
-    let added =
-        || said(host, "peerage acme plugin test xx example.org; sed 's/^/hook: /' /run/added");
+    let added = || {
+        shell_output(host, "peerage acme plugin test xx example.org; sed 's/^/hook: /' /run/added")
+    };
     until("the hook has run", LATER, added, |it| it.contains("hook: _acme-challenge.example.org"));
 }
 
-fn list(host: &Host, list: &str) {
+fn write_allowlist(host: &Host, list: &str) {
     fs::write(host.path("/etc/peerage/hands.toml"), list).expect("root can write it");
 }
 
 /// Runs a shell command and returns its stdout and stderr, regardless of exit status.
-fn said(host: &Host, line: &str) -> String {
+fn shell_output(host: &Host, line: &str) -> String {
     host.run(&["sh", "-c", &format!("exec 2>&1; {line}")]).stdout
 }

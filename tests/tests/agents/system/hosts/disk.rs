@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 
-use peerage_tests::Failure;
-use peerage_tests::hosts::{Host, Kit, Site};
-use peerage_tests::patience::{LATER, SOON, eventually, until};
+use peerage_tests::RequestFailure;
+use peerage_tests::hosts::{Host, HostKit, Site};
+use peerage_tests::wait::{LATER, SOON, eventually, until};
 use serde_json::{Value, json};
 
-use super::writer::holds_all;
+use super::writer::wait_for_documents;
 
 /// Smallest journaling file system that holds an agent's data, in MB.
 const VOLUME_MEGABYTES: u64 = 16;
@@ -21,24 +21,25 @@ const WRITES_MAX: usize = 10_000;
 const VALUE_BYTES: usize = 4096;
 
 #[test]
-fn a_full_disk_refuses_writes_with_its_cause_and_goes_on_when_there_is_room() {
-    let Some(kit) = Kit::here() else { return };
-    let mut site = Site::built(&kit, 2);
+fn full_disk_refuses_writes_until_space_is_freed() {
+    let Some(kit) = HostKit::detect() else { return };
+    let mut site = Site::powered_off(&kit, 2);
     site[0].with_volume(VOLUME_MEGABYTES);
     site.power_on();
-    site.found();
+    site.form_cluster();
     let (full, other) = (&site[0], &site[1]);
-    let agent = full.unit("MainPID");
+    let agent = full.unit_property("MainPID");
 
     // The filler file goes in `lost+found`, which belongs to the file system rather than the agent.
     let ballast = full.volume().path().join("lost+found/ballast");
-    fill(&ballast);
+    fill_disk(&ballast);
     let (acknowledged, refusal) = write_until_refused(full);
-    refusal.says(&["/var/lib/peerage", "space"]);
-    let said = || full.journal(&["--priority=err"]);
-    let why =
-        |said: &String| said.contains("cannot write /var/lib/peerage") && said.contains("space");
-    until("the journal says why", SOON, said, why);
+    refusal.assert_contains(&["/var/lib/peerage", "space"]);
+    let logged = || full.journal(&["--priority=err"]);
+    let why = |logged: &String| {
+        logged.contains("cannot write /var/lib/peerage") && logged.contains("space")
+    };
+    until("the journal says why", SOON, logged, why);
     let members = || other.client().get("members").unwrap();
     let shows = |members: &Value| {
         let mut rows = members.as_array().into_iter().flatten();
@@ -46,69 +47,74 @@ fn a_full_disk_refuses_writes_with_its_cause_and_goes_on_when_there_is_room() {
     };
     until("the other one shows it", LATER, members, shows);
     // The node with the full disk still serves reads, locally and to peers, and stays alive.
-    holds_all(full, &acknowledged);
-    holds_all(other, &acknowledged);
+    wait_for_documents(full, &acknowledged);
+    wait_for_documents(other, &acknowledged);
     other.set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
     until("it is seen alive", SOON, || other.state_of("pve-1"), |state| state == "alive");
 
     fs::remove_file(&ballast).unwrap();
     let write = || full.set("storages/nas2", json!({ "server": "10.0.0.8" }));
     eventually("it writes again by itself", LATER, write);
-    site.all_read("storages/nas2", &json!({ "server": "10.0.0.8" }));
-    site.all_read("storages/nas1", &json!({ "server": "10.0.0.9" }));
-    holds_all(full, &acknowledged);
-    assert_eq!(full.unit("MainPID"), agent, "it ran all the while");
+    site.wait_for_fields("storages/nas2", &json!({ "server": "10.0.0.8" }));
+    site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
+    wait_for_documents(full, &acknowledged);
+    assert_eq!(full.unit_property("MainPID"), agent, "it ran all the while");
 
     // If the agent is restarted on a full disk, it must come up once space is freed, at the latest.
-    fill(&ballast);
+    fill_disk(&ballast);
     write_until_refused(full);
     full.run(&["systemctl", "restart", "peerage"]);
     fs::remove_file(&ballast).unwrap();
-    until("it starts", LATER, || full.unit("ActiveState"), |state| state == "active");
-    site.all_see_all();
-    holds_all(full, &acknowledged);
+    until("it starts", LATER, || full.unit_property("ActiveState"), |state| state == "active");
+    site.wait_all_alive();
+    wait_for_documents(full, &acknowledged);
 }
 
 #[test]
-fn a_file_of_another_user_is_refused_with_the_command_that_mends_it() {
-    let Some(kit) = Kit::here() else { return };
+fn wrong_file_owner_error_includes_fix_command() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
     host.install();
-    host.answers();
+    host.wait_ready();
     host.shell("systemctl stop peerage && chown root /var/lib/peerage/journal");
     host.run(&["systemctl", "start", "peerage"]);
 
-    let said = || host.journal(&["--priority=err"]);
-    let said = until("the journal says why", SOON, said, |said| said.contains("chown"));
-    let mend = said.split('`').nth(1).expect("the command stands in back quotes");
-    host.shell(mend);
-    until("it starts by itself", LATER, || host.unit("ActiveState"), |state| state == "active");
-    host.answers();
+    let logged = || host.journal(&["--priority=err"]);
+    let logged = until("the journal says why", SOON, logged, |logged| logged.contains("chown"));
+    let fix_command = logged.split('`').nth(1).expect("the command stands in back quotes");
+    host.shell(fix_command);
+    until(
+        "it starts by itself",
+        LATER,
+        || host.unit_property("ActiveState"),
+        |state| state == "active",
+    );
+    host.wait_ready();
 }
 
 #[test]
-fn a_data_folder_elsewhere_takes_one_line_in_the_unit_and_the_journal_says_which() {
-    let Some(kit) = Kit::here() else { return };
+fn custom_data_dir_error_names_unit_setting() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
     host.install();
     host.shell("install --directory --owner=peerage --group=peerage --mode=700 /srv/peerage");
     host.shell("echo 'data_dir = \"/srv/peerage\"' >>/etc/peerage/peerage.toml");
     host.run(&["systemctl", "restart", "peerage"]);
-    let said = || host.journal(&["--priority=err"]);
-    until("the journal says why", SOON, said, |said| said.contains("ReadWritePaths="));
+    let logged = || host.journal(&["--priority=err"]);
+    until("the journal says why", SOON, logged, |logged| logged.contains("ReadWritePaths="));
 
     host.shell("mkdir -p /etc/systemd/system/peerage.service.d");
     let line = "[Service]\\nReadWritePaths=/srv/peerage\\n";
     host.shell(&format!("printf '{line}' >/etc/systemd/system/peerage.service.d/data.conf"));
     host.shell("systemctl daemon-reload && systemctl restart peerage");
-    host.answers();
+    host.wait_ready();
     host.shell("test -s /srv/peerage/journal");
 }
 
 /// Writes to `path` until the file system is full.
-fn fill(path: &Path) {
+fn fill_disk(path: &Path) {
     let mut file = File::create(path).unwrap();
     for size in [1 << 20, 4096, 512] {
         while file.write(&vec![0; size]).is_ok_and(|written| written > 0) {}
@@ -118,7 +124,7 @@ fn fill(path: &Path) {
 }
 
 /// Writes documents until one is refused. Returns the acknowledged paths and the error.
-fn write_until_refused(host: &Host) -> (Vec<String>, Failure) {
+fn write_until_refused(host: &Host) -> (Vec<String>, RequestFailure) {
     let mut acknowledged = Vec::new();
     for number in 0..WRITES_MAX {
         let path = format!("filling/{number}");

@@ -4,9 +4,9 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::hosts::{ENGINES, Host, Kit, RealEngine, Site};
-use peerage_tests::patience::{LATER, until};
-use peerage_tests::soak::lasting;
+use peerage_tests::hosts::{ENGINES, Host, HostKit, RealEngine, Site};
+use peerage_tests::soak::duration;
+use peerage_tests::wait::{LATER, until};
 use serde_json::{Value, json};
 
 const DOCKER: RealEngine = ENGINES[0];
@@ -14,7 +14,7 @@ const PODMAN: RealEngine = ENGINES[1];
 const LIBVIRT: RealEngine = ENGINES[3];
 
 /// Returns the status of an engine on `pve-1`, as seen by `host`.
-fn engine(host: &Host, word: &str) -> Value {
+fn engine_status(host: &Host, word: &str) -> Value {
     let tree = host.client().get("tree?target=node:pve-1").unwrap_or_default();
     tree[0]["engines"]
         .as_array()
@@ -26,35 +26,40 @@ fn engine(host: &Host, word: &str) -> Value {
 }
 
 #[track_caller]
-fn is(host: &Host, word: &str, health: &str) -> Value {
+fn wait_for_health(host: &Host, word: &str, health: &str) -> Value {
     until(
         &format!("{word} is {health}"),
         LATER,
-        || engine(host, word),
+        || engine_status(host, word),
         |engine| engine["health"] == health,
     )
 }
 
-fn runs(guest: &Value) -> bool {
+fn is_running(guest: &Value) -> bool {
     guest["state"] == "running" && guest["age_s"].is_null()
 }
 
 #[test]
-fn the_guests_of_each_engine_are_seen_and_steered_from_another_node() {
-    let Some(kit) = Kit::with_engines() else { return };
-    let site = Site::founded(&kit, 2);
+fn guests_are_listed_and_controlled_from_another_node() {
+    let Some(kit) = HostKit::with_engines() else { return };
+    let site = Site::with_cluster(&kit, 2);
     let (host, other) = (&site[0], &site[1]);
     host.allow_engines();
-    for engine @ RealEngine { word, guest, .. } in ENGINES {
-        host.at_engine(engine.make);
-        let shown =
-            other.shows(word, guest, |guest| runs(guest) && guest["cpu_percent"].is_number());
-        let told = format!(
+    for engine @ RealEngine { name: word, guest, .. } in ENGINES {
+        host.engine_shell(engine.create);
+        let shown = other.wait_for_guest(word, guest, |guest| {
+            is_running(guest) && guest["cpu_percent"].is_number()
+        });
+        let reported = format!(
             "{} {}",
             shown["id"].as_str().unwrap(),
             shown["engine_state"].as_str().unwrap()
         );
-        assert_eq!(told.to_lowercase(), host.at_engine(engine.told).to_lowercase(), "{shown}");
+        assert_eq!(
+            reported.to_lowercase(),
+            host.engine_shell(engine.id_and_state).to_lowercase(),
+            "{shown}"
+        );
         assert!(shown["since"].is_string() && shown["memory_bytes"].as_u64() > Some(0), "{shown}");
 
         // A VM without an operating system ignores shutdown requests.
@@ -70,95 +75,102 @@ fn the_guests_of_each_engine_are_seen_and_steered_from_another_node() {
         };
         for (action, state) in actions.iter().chain(&[("start", "running")]) {
             if word != "libvirt" && ["restart", "stop"].contains(action) {
-                host.awaits_signals(engine);
+                host.wait_for_signal_handlers(engine);
             }
             let done = other
                 .cli(&["guest", action, &format!("pve-1/{word}:{guest}"), "--json"])
-                .exits(0)
+                .assert_exit(0)
                 .json();
             assert_eq!((&done["state"], &done["changed"]), (&json!(state), &json!(true)), "{done}");
             assert!(!done["message"].as_str().unwrap().contains("killed"), "{done}");
         }
-        host.at_engine(&format!("kill -9 $({})", engine.pid));
-        other
-            .shows(word, guest, |guest| guest["state"] == "stopped" || guest["state"] == "crashed");
+        host.engine_shell(&format!("kill -9 $({})", engine.pid));
+        other.wait_for_guest(word, guest, |guest| {
+            guest["state"] == "stopped" || guest["state"] == "crashed"
+        });
     }
     other
         .cli(&["guest", "start", "pve-1/one"])
-        .exits(2)
-        .says(&["pve-1/docker:one", "pve-1/lxc:one"]);
-    other.cli(&["guest", "start", "pve-1/docker:one"]).exits(0);
+        .assert_exit(2)
+        .assert_stderr(&["pve-1/docker:one", "pve-1/lxc:one"]);
+    other.cli(&["guest", "start", "pve-1/docker:one"]).assert_exit(0);
     let address = host.shell("docker inspect -f '{{.NetworkSettings.IPAddress}}' one");
     for (what, engine) in [(address.as_str(), "docker"), ("52:54:00:00:00:07", "libvirt")] {
         assert_eq!(
-            other.cli(&["who-has", what, "--json"]).exits(0).json()[0]["guest"]["engine"],
+            other.cli(&["who-has", what, "--json"]).assert_exit(0).json()[0]["guest"]["engine"],
             engine
         );
     }
-    a_qemu_that_is_a_member_hangs_under_its_host(host, other);
+    member_vm_is_nested_under_its_host(host, other);
 }
 
 /// The QEMU process gets the UUID from which a guest OS would derive the other member's machine ID.
-fn a_qemu_that_is_a_member_hangs_under_its_host(host: &Host, other: &Host) {
+fn member_vm_is_nested_under_its_host(host: &Host, other: &Host) {
     let uuid = other.shell("systemd-id128 machine-id --uuid");
     host.shell(&format!(
         "qemu-system-x86_64 -name outer -uuid {uuid} -m 16 -S -display none -daemonize"
     ));
-    other.shows("qemu", "outer", |guest| guest["member"] == "pve-2");
-    let tree = other.cli(&["tree"]).exits(0).stdout;
+    other.wait_for_guest("qemu", "outer", |guest| guest["member"] == "pve-2");
+    let tree = other.cli(&["tree"]).assert_exit(0).stdout;
     assert!(tree.lines().last().unwrap().starts_with("      └─ pve-2"), "{tree}");
-    other.cli(&["guest", "kill", "pve-1/outer"]).exits(4).says(&["only shown"]);
+    other.cli(&["guest", "kill", "pve-1/outer"]).assert_exit(4).assert_stderr(&["only shown"]);
 }
 
 #[test]
-fn engines_that_refuse_hang_or_stop_are_told_and_heal_alone() {
-    let Some(kit) = Kit::with_engines() else { return };
-    let site = Site::founded(&kit, 1);
+fn engine_failures_are_reported_and_recover() {
+    let Some(kit) = HostKit::with_engines() else { return };
+    let site = Site::with_cluster(&kit, 1);
     let host = &site[0];
-    [DOCKER, PODMAN, LIBVIRT].iter().for_each(|engine| drop(host.at_engine(engine.make)));
-    without_rights_libvirt_is_listed_and_docker_names_the_remedy(host);
+    [DOCKER, PODMAN, LIBVIRT].iter().for_each(|engine| drop(host.engine_shell(engine.create)));
+    unprivileged_agent_lists_libvirt_but_not_docker(host);
     host.allow_engines();
-    host.shows("docker", "one", runs);
-    daemons_that_hang_delay_no_other_engine(host);
-    a_dockerd_that_was_stopped_stays_stopped(host);
+    host.wait_for_guest("docker", "one", is_running);
+    hung_daemons_do_not_delay_other_engines(host);
+    stopped_dockerd_is_not_reactivated(host);
     a_vm_that_ignores_the_stop_is_not_killed(host);
-    a_container_of_a_unit_is_stopped_through_it(host);
+    unit_managed_container_is_stopped_via_unit(host);
 }
 
-fn without_rights_libvirt_is_listed_and_docker_names_the_remedy(host: &Host) {
-    host.shows("libvirt", "one", runs);
-    let docker =
-        until("it is counted", LATER, || engine(host, "docker"), |docker| docker["running"] == 1);
+fn unprivileged_agent_lists_libvirt_but_not_docker(host: &Host) {
+    host.wait_for_guest("libvirt", "one", is_running);
+    let docker = until(
+        "it is counted",
+        LATER,
+        || engine_status(host, "docker"),
+        |docker| docker["running"] == 1,
+    );
     assert_eq!(docker["health"], "denied");
     host.cli(&["guests"])
-        .exits(0)
-        .says(&["`list = [\"docker\"]` in [guests] of /etc/peerage/hands.toml"]);
-    host.cli(&["guest", "pause", "pve-1/libvirt:one"]).exits(4).says(&["`power = [\"libvirt\"]`"]);
+        .assert_exit(0)
+        .assert_stderr(&["`list = [\"docker\"]` in [guests] of /etc/peerage/hands.toml"]);
+    host.cli(&["guest", "pause", "pve-1/libvirt:one"])
+        .assert_exit(4)
+        .assert_stderr(&["`power = [\"libvirt\"]`"]);
 }
 
-fn daemons_that_hang_delay_no_other_engine(host: &Host) {
+fn hung_daemons_do_not_delay_other_engines(host: &Host) {
     host.shell("pkill -STOP qemu-system; pkill -STOP -x dockerd");
-    is(host, "docker", "hung");
-    assert!(runs(&host.guest("libvirt", "one")), "a QEMU that hangs hides nothing");
+    wait_for_health(host, "docker", "hung");
+    assert!(is_running(&host.guest("libvirt", "one")), "a QEMU that hangs hides nothing");
     host.shell("pkill -STOP -x libvirtd");
-    is(host, "libvirt", "hung");
+    wait_for_health(host, "libvirt", "hung");
     host.shell("podman pause one");
-    host.shows("podman", "one", |guest| guest["state"] == "paused");
-    host.shows("docker", "one", |guest| {
+    host.wait_for_guest("podman", "one", |guest| guest["state"] == "paused");
+    host.wait_for_guest("docker", "one", |guest| {
         guest["state"] == "running" && guest["age_s"].as_f64() >= Some(5.0)
     });
     host.shell("podman unpause one; pkill -CONT -x 'dockerd|libvirtd|qemu-system.*'");
-    host.shows("docker", "one", runs);
-    host.shows("libvirt", "one", runs);
+    host.wait_for_guest("docker", "one", is_running);
+    host.wait_for_guest("libvirt", "one", is_running);
 }
 
-fn a_dockerd_that_was_stopped_stays_stopped(host: &Host) {
+fn stopped_dockerd_is_not_reactivated(host: &Host) {
     host.shell(
         "docker run -d --stop-timeout 2 --name slow box sleep 999; systemctl stop docker.service",
     );
-    let absent = is(host, "docker", "absent");
+    let absent = wait_for_health(host, "docker", "absent");
     assert_eq!(absent["message"], "docker.service does not run");
-    host.shows("docker", "one", |guest| {
+    host.wait_for_guest("docker", "one", |guest| {
         guest["state"] == "unknown" && guest["age_s"].as_f64() >= Some(5.0)
     });
     assert_eq!(
@@ -166,26 +178,30 @@ fn a_dockerd_that_was_stopped_stays_stopped(host: &Host) {
         "inactive\nactive\n"
     );
     host.shell("systemctl start docker.service");
-    host.shows("docker", "one", |guest| guest["state"] == "stopped" && guest["age_s"].is_null());
+    host.wait_for_guest("docker", "one", |guest| {
+        guest["state"] == "stopped" && guest["age_s"].is_null()
+    });
 }
 
 fn a_vm_that_ignores_the_stop_is_not_killed(host: &Host) {
     let stop = |guest| host.cli(&["guest", "stop", guest, "--timeout", "2s"]);
-    stop("pve-1/libvirt:one").exits(1).says(&[
+    stop("pve-1/libvirt:one").assert_exit(1).assert_stderr(&[
         "still running",
         "nothing has killed it",
         "peerage guest kill",
     ]);
     assert_eq!(host.shell("virsh domstate one"), "running");
-    host.cli(&["guest", "kill", "pve-1/libvirt:one"]).exits(0);
+    host.cli(&["guest", "kill", "pve-1/libvirt:one"]).assert_exit(0);
     assert_eq!(host.shell("virsh domstate one"), "shut off");
 
-    host.cli(&["guest", "start", "pve-1/slow"]).exits(0);
-    host.cli(&["guest", "restart", "pve-1/slow"]).exits(0).says(&["so docker killed it"]);
-    stop("pve-1/slow").exits(0).says(&["so docker killed it"]);
+    host.cli(&["guest", "start", "pve-1/slow"]).assert_exit(0);
+    host.cli(&["guest", "restart", "pve-1/slow"])
+        .assert_exit(0)
+        .assert_stderr(&["so docker killed it"]);
+    stop("pve-1/slow").assert_exit(0).assert_stderr(&["so docker killed it"]);
 }
 
-fn a_container_of_a_unit_is_stopped_through_it(host: &Host) {
+fn unit_managed_container_is_stopped_via_unit(host: &Host) {
     // The unit ends its container as those of Quadlet do. After `podman stop`, systemd kills the
     // process that removes the container, and Podman may show it as "removing" for ever.
     let unit = "[Service]\nEnvironment=PODMAN_SYSTEMD_UNIT=%n\nRestart=always\nType=notify\nNotifyAccess=all\n\
@@ -195,31 +211,34 @@ fn a_container_of_a_unit_is_stopped_through_it(host: &Host) {
     fs::write(host.path("/etc/systemd/system/app.service"), unit).unwrap();
     host.shell("systemctl daemon-reload; systemctl start app");
     host.shell("podman run -d --name liar --label PODMAN_SYSTEMD_UNIT=dbus.service box /sbin/init");
-    host.shows("podman", "liar", runs);
-    assert_eq!(host.shows("podman", "app", runs)["managed_by"]["name"], "app.service");
+    host.wait_for_guest("podman", "liar", is_running);
+    assert_eq!(
+        host.wait_for_guest("podman", "app", is_running)["managed_by"]["name"],
+        "app.service"
+    );
     let states = || host.run(&["systemctl", "is-active", "app", "dbus"]).stdout;
 
-    host.cli(&["guest", "stop", "pve-1/app", "pve-1/liar"]).exits(0);
+    host.cli(&["guest", "stop", "pve-1/app", "pve-1/liar"]).assert_exit(0);
     assert_eq!(states(), "inactive\nactive\n");
 
     host.shell("systemctl restart peerage");
-    host.shows("podman", "app", |guest| guest["state"] == "stopped");
-    host.cli(&["guest", "start", "pve-1/app"]).exits(0);
+    host.wait_for_guest("podman", "app", |guest| guest["state"] == "stopped");
+    host.cli(&["guest", "start", "pve-1/app"]).assert_exit(0);
     assert_eq!(states(), "active\nactive\n");
 }
 
 /// With `PEERAGE_TESTS_SOAK=600`, observes for ten minutes.
 #[test]
-fn idle_engines_end_and_are_not_started_again() {
-    let Some(kit) = Kit::with_engines() else { return };
-    let site = Site::founded(&kit, 1);
+fn idle_engines_exit_and_are_not_reactivated() {
+    let Some(kit) = HostKit::with_engines() else { return };
+    let site = Site::with_cluster(&kit, 1);
     let host = &site[0];
     host.shell(
         "echo 'LIBVIRTD_ARGS=\"--timeout 3\"' >/etc/default/libvirtd; systemctl restart libvirtd",
     );
     host.allow_engines();
-    host.at_engine(PODMAN.make);
-    host.shows("podman", "one", runs);
+    host.engine_shell(PODMAN.create);
+    host.wait_for_guest("podman", "one", is_running);
     let daemons = "libvirtd.service podman.service lxd.service";
     let states = || host.run(&["sh", "-c", &format!("systemctl is-active {daemons}")]).stdout;
     until("all have ended", LATER, states, |states| states == "inactive\n".repeat(3).as_str());
@@ -228,10 +247,13 @@ fn idle_engines_end_and_are_not_started_again() {
     let before = starts();
 
     // Sleep, because the test asserts that nothing happens.
-    thread::sleep(lasting(Duration::from_secs(12), Duration::from_secs(600)));
+    thread::sleep(duration(Duration::from_secs(12), Duration::from_secs(600)));
 
-    assert!(runs(&host.guest("podman", "one")) && engine(host, "libvirt")["health"] == "ok");
+    assert!(
+        is_running(&host.guest("podman", "one"))
+            && engine_status(host, "libvirt")["health"] == "ok"
+    );
     assert_eq!(starts(), before);
-    host.at_engine(LIBVIRT.make);
-    host.shows("libvirt", "one", runs);
+    host.engine_shell(LIBVIRT.create);
+    host.wait_for_guest("libvirt", "one", is_running);
 }

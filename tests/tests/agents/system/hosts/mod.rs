@@ -2,12 +2,12 @@
 //! itself as skipped if hosts cannot be booted.
 
 mod certs;
-mod coming_back;
 mod disk;
 mod guests;
-mod hands;
+mod helper;
 mod installing;
 mod package;
+mod recovery;
 mod storages;
 mod supervision;
 mod terminal;

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use peerage_tests::hosts::{Host, Kit, Site};
-use peerage_tests::patience::{LATER, until};
-use peerage_tests::skipped;
+use peerage_tests::hosts::{Host, HostKit, Site};
+use peerage_tests::report_skip;
+use peerage_tests::wait::{LATER, until};
 
 /// Mock script for `mount.nfs` and `mount.cifs`.
 const MOUNT: &str = r#"#!/bin/sh
@@ -19,60 +19,60 @@ exec bindfs /srv/export "$2"
 const NFS: &str = "peerage settings set storage/nas1 type=nfs server=10.0.0.9 export=/tank path=/mnt/nas-1 content=iso";
 
 #[test]
-fn a_share_is_mounted_and_a_server_that_is_away_or_hangs_holds_up_nothing() {
+fn unreachable_or_hung_share_blocks_nothing() {
     let Some(site) = site() else { return };
     let host = &site[0];
     host.shell(&format!("touch /srv/away && {NFS}"));
-    tells(host, "nas1", "it cannot be mounted: mount.nfs: Connection refused");
+    wait_for_status(host, "nas1", "it cannot be mounted: mount.nfs: Connection refused");
     assert_ne!(host.run(&["touch", "/mnt/nas-1/lost"]).code, 0, "not even root writes there");
     assert_eq!(host.shell("ls -A /mnt/nas-1"), "");
 
     host.shell("rm /srv/away");
-    tells(host, "nas1", WELL);
+    wait_for_status(host, "nas1", APPLIED);
     host.shell("test -d /srv/export/template/iso && systemctl is-enabled 'mnt-nas\\x2d1.mount'");
     host.shell("grep '^10.0.0.9:/tank /mnt/nas-1 .*nosuid,nodev' /srv/asked");
 
     let server = host.shell("pidof bindfs");
     host.shell(&format!("kill -STOP {server} && systemctl restart peerage"));
-    host.answers();
+    host.wait_ready();
     host.shell("peerage settings set storage/local type=dir path=/mnt/local content=backup");
-    tells(host, "local", WELL);
+    wait_for_status(host, "local", APPLIED);
     host.shell("test -d /mnt/local/dump");
-    tells(host, "nas1", "/mnt/nas-1 does not answer");
+    wait_for_status(host, "nas1", "/mnt/nas-1 does not answer");
     host.shell(&format!("kill -CONT {server}"));
-    tells(host, "nas1", WELL);
+    wait_for_status(host, "nas1", APPLIED);
 
     host.shell("peerage settings set storage/nas1 options=vers=4.2");
-    tells(host, "nas1", "still mounted with its earlier options");
+    wait_for_status(host, "nas1", "still mounted with its earlier options");
     host.shell("systemctl restart 'mnt-nas\\x2d1.mount' && grep vers=4.2 /srv/asked");
-    tells(host, "nas1", WELL);
+    wait_for_status(host, "nas1", APPLIED);
 }
 
 #[test]
-fn hands_that_were_killed_finish_a_mount_and_its_removal() {
+fn killed_helper_resumes_mount_and_unmount() {
     let Some(site) = site() else { return };
     let host = &site[0];
     let set = "peerage settings set storage/win type=cifs server=nas 'share=my $data$' path=/mnt/win username=u password=-";
     host.shell(&format!("printf wrong | {set}"));
-    tells(host, "win", "mount error(13): no Refer to it; it is not tried again");
+    wait_for_status(host, "win", "mount error(13): no Refer to it; it is not tried again");
     host.shell(&format!("rm /srv/asked && touch /srv/slow && printf hunter2 | {set}"));
-    holds(host, "grep -F '//nas/my $data$ /mnt/win' /srv/asked");
+    wait_for_success(host, "grep -F '//nas/my $data$ /mnt/win' /srv/asked");
     host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
-    tells(host, "win", WELL);
+    wait_for_status(host, "win", APPLIED);
     assert_eq!(host.shell("grep -rl hunter2 /etc /srv/asked | xargs stat -c '%U %a'"), "root 600");
 
     // The mount is busy, so it cannot be removed.
     host.shell(
         "systemd-run --unit=user --property=Type=exec sh -c 'exec sleep 600 >/mnt/win/file'",
     );
-    holds(host, "test -e /srv/export/file");
+    wait_for_success(host, "test -e /srv/export/file");
     host.shell("peerage settings unset storage/win");
-    tells(host, "win", "it cannot be unmounted");
+    wait_for_status(host, "win", "it cannot be unmounted");
 
     let slow = "#!/bin/sh\ntouch /srv/ending\nwhile test -e /srv/slow; do sleep 0.1; done\nexec umount -i $1\n";
     fs::write(host.path("/sbin/umount.fuse"), slow).unwrap();
     host.shell("touch /srv/slow && chmod +x /sbin/umount.fuse && systemctl stop user");
-    holds(host, "test -e /srv/ending");
+    wait_for_success(host, "test -e /srv/ending");
     host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
     let left = || host.shell("find /mnt /etc/systemd /etc/peerage -name '*win*'");
     until("nothing of it is left", LATER, left, String::is_empty);
@@ -80,7 +80,7 @@ fn hands_that_were_killed_finish_a_mount_and_its_removal() {
 }
 
 #[test]
-fn no_storage_hides_files_or_leads_root_out_of_the_listed_folder() {
+fn storage_cannot_hide_files_or_escape_allowlist() {
     let Some(site) = site() else { return };
     let host = &site[0];
     host.shell("mkdir -p /mnt/full/x /mnt/disk /mnt/own && mount -t tmpfs own /mnt/own");
@@ -97,17 +97,17 @@ fn no_storage_hides_files_or_leads_root_out_of_the_listed_folder() {
         ("disk", "type=dir path=/mnt/disk is_mountpoint=yes".into(), "nothing is mounted"),
     ] {
         host.shell(&format!("peerage settings set storage/{name} content=iso {fields}"));
-        tells(host, name, why);
+        wait_for_status(host, name, why);
     }
     assert_eq!(host.shell("find /opt /mnt/disk /mnt/own -mindepth 1"), "");
 }
 
 /// Starts a one-node cluster whose allowlist permits storages in `/mnt`.
 fn site() -> Option<Site> {
-    let site = Site::founded(&Kit::here()?, 1);
+    let site = Site::with_cluster(&HostKit::detect()?, 1);
     let host = &site[0];
     if host.run(&["sh", "-c", "mknod /dev/fuse c 10 229; : </dev/fuse"]).code != 0 {
-        skipped("storages: the hosts cannot use FUSE");
+        report_skip("storages: the hosts cannot use FUSE");
         return None;
     }
     fs::write(host.path("/sbin/mount.nfs"), MOUNT).unwrap();
@@ -119,15 +119,15 @@ fn site() -> Option<Site> {
 }
 
 /// Substring of `settings status --json` for a storage that is fully applied.
-const WELL: &str = "\"why\":null";
+const APPLIED: &str = "\"why\":null";
 
 #[track_caller]
-fn tells(host: &Host, storage: &str, words: &str) {
-    let told = || host.shell(&format!("peerage settings status storage/{storage} --json"));
-    until(words, LATER, told, |told| told.contains(words));
+fn wait_for_status(host: &Host, storage: &str, words: &str) {
+    let status = || host.shell(&format!("peerage settings status storage/{storage} --json"));
+    until(words, LATER, status, |status| status.contains(words));
 }
 
 #[track_caller]
-fn holds(host: &Host, line: &str) {
+fn wait_for_success(host: &Host, line: &str) {
     until(line, LATER, || host.run(&["sh", "-c", line]).code, |code| *code == 0);
 }

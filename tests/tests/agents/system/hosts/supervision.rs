@@ -1,23 +1,23 @@
 //! Supervision by systemd of an agent that hangs, crashes or cannot start.
 
 use peerage_tests::fleet::DATA_CENTER;
-use peerage_tests::hosts::{Host, Kit, Site};
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::hosts::{Host, HostKit, Site};
+use peerage_tests::wait::{LATER, SOON, until};
 use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
-fn an_agent_that_hangs_or_crashes_is_started_anew_with_what_it_had() {
-    let Some(kit) = Kit::here() else { return };
+fn hung_or_crashed_agent_restarts_with_its_data() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
     host.install();
-    assert_eq!(host.unit("WatchdogUSec"), "1min");
+    assert_eq!(host.unit_property("WatchdogUSec"), "1min");
     // Shorten the watchdog timeout to speed up the test.
     host.shell("mkdir -p /run/systemd/system/peerage.service.d");
     host.shell("cd /run/systemd/system/peerage.service.d && printf '[Service]\\nWatchdogSec=3s\\n' >soon.conf");
     host.shell("systemctl daemon-reload && systemctl restart peerage");
-    host.cli(&["create", DATA_CENTER]).exits(0);
+    host.cli(&["create", DATA_CENTER]).assert_exit(0);
     host.set("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
 
     for (fatal, cause) in [
@@ -29,50 +29,54 @@ fn an_agent_that_hangs_or_crashes_is_started_anew_with_what_it_had() {
         (Signal::TERM, "Scheduled restart job"),
         (Signal::QUIT, "Scheduled restart job"),
     ] {
-        let before = host.unit("MainPID");
+        let before = host.unit_property("MainPID");
         host.signal_agent(fatal);
-        let process = || host.unit("MainPID");
+        let process = || host.unit_property("MainPID");
         until(&format!("systemd acts on {fatal:?}"), LATER, process, |now| *now != before);
-        let process = || host.unit("MainPID");
+        let process = || host.unit_property("MainPID");
         until(&format!("it runs again after {fatal:?}"), LATER, process, |now| now != "0");
-        host.answers();
+        host.wait_ready();
         assert_eq!(host.fields("storages/nas1"), json!({ "server": "10.0.0.9" }), "{fatal:?}");
-        let said = || journal_of_systemd(host);
-        until("the journal says why", SOON, said, |said| said.contains(cause));
+        let logged = || journal_of_systemd(host);
+        until("the journal says why", SOON, logged, |logged| logged.contains(cause));
     }
 }
 
 #[test]
-fn a_reload_changes_the_log_and_ends_nothing() {
-    let Some(kit) = Kit::here() else { return };
+fn reload_changes_log_level_without_restart() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
     host.install();
-    let before = host.unit("MainPID");
+    let before = host.unit_property("MainPID");
     host.shell("echo 'log = \"debug\"' >>/etc/peerage/peerage.toml && systemctl reload peerage");
-    let said = || host.journal(&[]);
-    until("the journal says so", SOON, said, |said| said.contains("the log is at \"debug\" now"));
-    assert_eq!(host.unit("MainPID"), before);
-    host.answers();
+    let logged = || host.journal(&[]);
+    until("the journal says so", SOON, logged, |logged| {
+        logged.contains("the log is at \"debug\" now")
+    });
+    assert_eq!(host.unit_property("MainPID"), before);
+    host.wait_ready();
 }
 
 #[test]
-fn a_wrong_configuration_is_named_in_the_journal_and_not_tried_again() {
-    let Some(kit) = Kit::here() else { return };
+fn invalid_config_is_logged_and_not_retried() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
     host.install();
     host.shell("echo 'lisen = \"[::]:4747\"' >>/etc/peerage/peerage.toml");
     assert_ne!(host.run(&["systemctl", "restart", "peerage"]).code, 0, "whoever restarts it hears");
 
-    until("it failed", SOON, || host.unit("ActiveState"), |state| state == "failed");
-    assert_eq!(host.unit("NRestarts"), "0");
+    until("it failed", SOON, || host.unit_property("ActiveState"), |state| state == "failed");
+    assert_eq!(host.unit_property("NRestarts"), "0");
     let words = ["lisen", "/etc/peerage/peerage.toml", "peerage config show"];
-    let said = || host.journal(&["--priority=err"]);
-    until("the journal says why", SOON, said, |said| words.iter().all(|word| said.contains(word)));
+    let logged = || host.journal(&["--priority=err"]);
+    until("the journal says why", SOON, logged, |logged| {
+        words.iter().all(|word| logged.contains(word))
+    });
 
     host.shell("sed -i /lisen/d /etc/peerage/peerage.toml && systemctl restart peerage");
-    host.answers();
+    host.wait_ready();
 }
 
 fn journal_of_systemd(host: &Host) -> String {

@@ -5,37 +5,39 @@ use std::process::{Child, ChildStdin, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use peerage_tests::agent::exit_of;
+use peerage_tests::agent::wait_with_timeout;
 use peerage_tests::fleet::DATA_CENTER;
-use peerage_tests::hosts::{Host, Kit, Site};
-use peerage_tests::patience::{LATER, SOON, until};
+use peerage_tests::hosts::{Host, HostKit, Site};
+use peerage_tests::wait::{LATER, SOON, until};
 
 #[test]
-fn a_terminal_is_asked_for_the_password_and_does_not_show_it() {
-    let Some(kit) = Kit::here() else { return };
+fn password_prompt_does_not_echo() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 2);
-    site.at_once(Host::install);
-    site[0].cli(&["create", DATA_CENTER]).exits(0);
-    let invite = site[0].cli(&["invite", "--no-secret", "--json"]).exits(0).json();
+    site.for_each_parallel(Host::install);
+    site[0].cli(&["create", DATA_CENTER]).assert_exit(0);
+    let invite = site[0].cli(&["invite", "--no-secret", "--json"]).assert_exit(0).json();
     let (token, password) =
         (invite["token"].as_str().unwrap(), invite["password"].as_str().unwrap());
 
-    let mut dialog = Dialog::on(&site[1], &format!("peerage join {token}"));
-    let shown = dialog.asks("[y/N]");
+    let mut dialog = Dialog::spawn(&site[1], &format!("peerage join {token}"));
+    let shown = dialog.expect_prompt("[y/N]");
     assert!(shown.contains(DATA_CENTER), "it shows what is joined: {shown}");
     dialog.answer("y");
-    dialog.asks("Password");
+    dialog.expect_prompt("Password");
     dialog.answer(password);
-    let shown = dialog.ends_with(0);
+    let shown = dialog.expect_exit(0);
     assert!(!shown.contains(password), "{shown}");
-    site.all_see_all();
+    site.wait_all_alive();
 
-    let mut dialog = Dialog::on(&site[1], "peerage settings set credentials/db value=-");
-    dialog.asks("value: ");
+    let mut dialog = Dialog::spawn(&site[1], "peerage settings set credentials/db value=-");
+    dialog.expect_prompt("value: ");
     dialog.answer("hunter2");
-    assert!(!dialog.ends_with(0).contains("hunter2"));
-    let kept =
-        site[1].cli(&["settings", "get", "credentials/db", "--reveal", "--json"]).exits(0).json();
+    assert!(!dialog.expect_exit(0).contains("hunter2"));
+    let kept = site[1]
+        .cli(&["settings", "get", "credentials/db", "--reveal", "--json"])
+        .assert_exit(0)
+        .json();
     assert_eq!(kept["fields"]["value"], "hunter2");
 }
 
@@ -48,7 +50,7 @@ struct Dialog {
 
 impl Dialog {
     /// Runs `line` on a new pseudo-terminal.
-    fn on(host: &Host, line: &str) -> Self {
+    fn spawn(host: &Host, line: &str) -> Self {
         let mut script =
             host.command(&["script", "--quiet", "--return", "--command", line, "/dev/null"]);
         script.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -67,7 +69,7 @@ impl Dialog {
 
     /// Waits until the output contains `words`, and returns all output.
     #[track_caller]
-    fn asks(&self, words: &str) -> String {
+    fn expect_prompt(&self, words: &str) -> String {
         let shown = || self.shown.lock().unwrap().clone();
         until(&format!("it asks {words:?}"), SOON, shown, |shown| shown.contains(words))
     }
@@ -78,8 +80,8 @@ impl Dialog {
 
     /// Waits for the command to exit with `code`, and returns all output.
     #[track_caller]
-    fn ends_with(mut self, code: i32) -> String {
-        let ended = exit_of(&mut self.command, LATER);
+    fn expect_exit(mut self, code: i32) -> String {
+        let ended = wait_with_timeout(&mut self.command, LATER);
         let shown = self.shown.lock().unwrap().clone();
         assert_eq!(ended.and_then(|status| status.code()), Some(code), "{shown}");
         shown

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use peerage_tests::hosts::{Host, Kit, Site};
+use peerage_tests::hosts::{Host, HostKit, Site};
 
 /// Perl script that attempts what a compromised process would. Prints each action and whether it
 /// succeeded.
@@ -33,14 +33,14 @@ told("host name", syscall($call->{sethostname}, $name, 5) != -1);
 "#;
 
 #[test]
-fn the_running_agent_has_no_rights_to_lose() {
-    let Some(kit) = Kit::here() else { return };
+fn agent_runs_without_privileges() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
     host.install();
-    host.answers();
+    host.wait_ready();
 
-    let agent = format!("/proc/{}", host.agent());
+    let agent = format!("/proc/{}", host.agent_pid());
     let status = fs::read_to_string(format!("{agent}/status")).unwrap();
     let is = |key: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
@@ -60,15 +60,15 @@ fn the_running_agent_has_no_rights_to_lose() {
 }
 
 #[test]
-fn whoever_takes_the_agent_over_finds_nothing_to_do() {
-    let Some(kit) = Kit::here() else { return };
+fn sandbox_confines_compromised_agent() {
+    let Some(kit) = HostKit::detect() else { return };
     let site = Site::booted(&kit, 1);
     let host = &site[0];
     host.install();
     fs::write(host.path("/usr/local/lib/intruder.pl"), INTRUDER).unwrap();
 
     // The script replaces the agent in its unit, with all restrictions.
-    let sandboxed = in_the_agents_place(host, "/usr/bin/perl /usr/local/lib/intruder.pl");
+    let sandboxed = run_in_agent_unit(host, "/usr/bin/perl /usr/local/lib/intruder.pl");
     let mut allowed: Vec<_> = sandboxed.lines().filter_map(|l| l.strip_suffix(": done")).collect();
     allowed.sort_unstable();
     assert_eq!(allowed, ["write /tmp", "write /var/lib/peerage"], "{sandboxed}");
@@ -80,11 +80,11 @@ fn whoever_takes_the_agent_over_finds_nothing_to_do() {
     assert!(denied + 8 < tried, "{free}");
     host.shell("rm /run/systemd/system/peerage.service && systemctl daemon-reload");
     host.shell("systemctl restart peerage");
-    host.answers();
+    host.wait_ready();
 }
 
 /// Runs `command` once in the agent's unit, and returns its output.
-fn in_the_agents_place(host: &Host, command: &str) -> String {
+fn run_in_agent_unit(host: &Host, command: &str) -> String {
     let shipped = host.shell("cat /usr/lib/systemd/system/peerage.service");
     let once = shipped.lines().map(|line| match line.split_once('=') {
         Some(("ExecStart", _)) => format!("ExecStart={command}\n"),
@@ -94,7 +94,8 @@ fn in_the_agents_place(host: &Host, command: &str) -> String {
     });
     host.shell("systemctl stop peerage && mkdir -p /run/systemd/system");
     let stand_in = once.collect::<String>();
-    host.run_with(&["sh", "-c", "cat >/run/systemd/system/peerage.service"], &stand_in).exits(0);
+    host.run_with_stdin(&["sh", "-c", "cat >/run/systemd/system/peerage.service"], &stand_in)
+        .assert_exit(0);
     host.shell("systemctl daemon-reload && systemctl start peerage");
     host.journal(&["--identifier=perl"])
 }

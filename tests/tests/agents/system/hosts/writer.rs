@@ -6,11 +6,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use peerage_tests::hosts::Host;
-use peerage_tests::patience::{LATER, until};
+use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
 /// Delay between writes, to leave CPU time for other tests.
-const REST: Duration = Duration::from_millis(2);
+const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Writes `PREFIX/0`, `PREFIX/1` and so on, until it is stopped or a write fails.
 pub(crate) struct Writer {
@@ -22,7 +22,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Starts writing on `host`.
-    pub(crate) fn on(host: &Host, prefix: &str) -> Self {
+    pub(crate) fn start(host: &Host, prefix: &str) -> Self {
         let (acknowledged, stop) =
             (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let (counted, stopped) = (acknowledged.clone(), stop.clone());
@@ -35,7 +35,7 @@ impl Writer {
                     return;
                 }
                 counted.store(number + 1, Ordering::Relaxed);
-                thread::sleep(REST);
+                thread::sleep(WRITE_INTERVAL);
             }
         });
         Self { prefix: prefix.to_owned(), acknowledged, stop, writing }
@@ -43,7 +43,7 @@ impl Writer {
 
     /// Waits until `more` further writes are acknowledged.
     #[track_caller]
-    pub(crate) fn gets_on_by(&self, more: usize) {
+    pub(crate) fn wait_for_writes(&self, more: usize) {
         let count = || self.acknowledged.load(Ordering::Relaxed);
         let enough = count() + more;
         until(&format!("{} makes progress", self.prefix), LATER, count, |count| *count >= enough);
@@ -60,7 +60,7 @@ impl Writer {
 
 /// Waits until `host` has all of these documents.
 #[track_caller]
-pub(crate) fn holds_all(host: &Host, paths: &[String]) {
+pub(crate) fn wait_for_documents(host: &Host, paths: &[String]) {
     let missing = || {
         let settings = host.client().get("settings").unwrap_or_default();
         let held = settings.as_array().map(Vec::as_slice).unwrap_or_default();

@@ -1,0 +1,105 @@
+//! Selects the guests that a command acts on, by name or by a target expression.
+
+use peerage_api::guests::{GetTree, Guest, GuestName, ListGuests};
+use peerage_api::target::Target;
+use peerage_api::{ApiError, ErrorCode};
+
+use super::rows::print_problems;
+use crate::{CliResult, Client, Console};
+
+/// Resolves a name of the form `NODE/[ENGINE:]NAME` to one guest.
+///
+/// # Errors
+/// If no guest or several guests match. The error lists the matches.
+pub(super) async fn select_one(text: &str, client: &Client) -> Result<Guest, ApiError> {
+    let name: GuestName = text.parse().map_err(usage_error)?;
+    let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
+    match name.find_matches(&guests)[..] {
+        [guest] => Ok(guest.clone()),
+        [] => Err(ApiError::new(
+            ErrorCode::NotFound,
+            format!("no guest {text} is known that you may look at"),
+        )
+        .hint(format!(
+            "`peerage guests --on {}` lists them, and reports engines that do not respond",
+            name.node
+        ))),
+        ref several => {
+            let full = |guest: &&Guest| format!("{}/{}:{}", guest.node, guest.engine, guest.key);
+            let all = several.iter().map(full).collect::<Vec<_>>().join(" or ");
+            Err(usage_error(format!("{text} matches {} guests: use {all}", several.len())))
+        }
+    }
+}
+
+/// The guests that a command acts on.
+pub(super) struct GuestSelection {
+    pub(super) guests: Vec<Guest>,
+    /// Whether they were selected by a target expression rather than by name.
+    pub(super) is_target: bool,
+    /// The nodes whose guests are unknown and may also match the target.
+    unknown: Vec<String>,
+}
+
+impl GuestSelection {
+    /// Returns the result of a command that succeeded for all selected guests: an error if some
+    /// nodes were skipped.
+    pub(super) fn check_complete(&self) -> CliResult {
+        if self.unknown.is_empty() {
+            return Ok(());
+        }
+        let message =
+            format!("the guests of {} are not known, and were left out", self.unknown.join(", "));
+        Err(ApiError::new(ErrorCode::Failed, message)
+            .hint("try again, or select the nodes with node:NAME")
+            .into())
+    }
+}
+
+/// Resolves several names, or a target expression, to guests.
+///
+/// # Errors
+/// Same as [`select_one`], or if the arguments are neither names nor a target in which every term has a
+/// key.
+pub(super) async fn select_many(
+    words: &[String],
+    client: &Client,
+    console: &mut Console,
+) -> Result<GuestSelection, ApiError> {
+    // The value of a term may contain a slash, as in an image name.
+    let is_name = |word: &String| word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
+    if words.iter().all(is_name) {
+        let mut guests: Vec<Guest> = Vec::new();
+        for word in words {
+            let guest = select_one(word, client).await?;
+            if !guests.iter().any(|other| other.resource() == guest.resource()) {
+                guests.push(guest);
+            }
+        }
+        return Ok(GuestSelection { guests, is_target: false, unknown: Vec::new() });
+    }
+    let target = words.join(" ");
+    if words.iter().any(is_name) || !Target::of_guests(&target).map_err(usage_error)?.is_explicit()
+    {
+        let message = format!(
+            "{target:?} is neither names such as NODE/NAME, nor a target such as tag:prod name:web-*"
+        );
+        return Err(
+            usage_error(message).hint("`peerage who-has NAME` shows on which node a guest is")
+        );
+    }
+    let tree = client.call(&GetTree { target: target.clone(), bare: false }).await?;
+    print_problems(&tree, console);
+    let unknown =
+        tree.iter().filter(|branch| !branch.known).map(|branch| branch.name.clone()).collect();
+    match tree.into_iter().flat_map(|branch| branch.guests).collect::<Vec<_>>() {
+        guests if guests.is_empty() => {
+            Err(ApiError::new(ErrorCode::NotFound, format!("no guest matches {target}")))
+        }
+        guests => Ok(GuestSelection { guests, is_target: true, unknown }),
+    }
+}
+
+pub(super) fn usage_error(message: String) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, message)
+}

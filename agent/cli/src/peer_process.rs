@@ -1,0 +1,52 @@
+//! Identifies the process behind the agent's socket, and builds the errors for an agent that hangs
+//! or sends an invalid response.
+
+use std::time::Duration;
+
+use peerage_api::{ApiError, ErrorCode};
+use tokio::net::UnixStream;
+
+/// The hint for an agent that hangs.
+pub(super) const HANGING_HINT: &str = "it may be stopped (`kill -CONT`) or waiting for its disk; its unit restarts it after a \
+     minute, `systemctl restart peerage` does so at once";
+
+/// The agent process at the other end of the socket.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AgentPeerProcess {
+    /// The listening process, if the kernel reports it.
+    pid: Option<i32>,
+    /// Whether the request changes state.
+    writes: bool,
+}
+
+impl AgentPeerProcess {
+    pub(super) fn of(stream: &UnixStream, writes: bool) -> Self {
+        let pid = stream.peer_cred().ok().and_then(|credentials| credentials.pid());
+        Self { pid: pid.filter(|pid| *pid > 0), writes }
+    }
+
+    /// Returns the error for an agent that sent nothing for `silence`.
+    pub(super) fn timeout_error(&self, silence: Duration) -> ApiError {
+        let pid = self.pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
+        let seconds = silence.as_secs();
+        let message =
+            format!("the agent{pid} does not answer: nothing came from it for {seconds} s");
+        let hint = match (self.pid, self.writes) {
+            (None, false) => HANGING_HINT.to_owned(),
+            (Some(pid), false) => format!("`ps -o stat,wchan -p {pid}` shows why: {HANGING_HINT}"),
+            (_, true) => {
+                format!(
+                    "the request may have been applied anyway: check before you retry; \
+                     {HANGING_HINT}"
+                )
+            }
+        };
+        ApiError::new(ErrorCode::Unreachable, message).hint(hint)
+    }
+}
+
+/// Returns the error for a response that cannot be parsed.
+pub(super) fn invalid_response_error(error: &serde_json::Error) -> ApiError {
+    ApiError::new(ErrorCode::Failed, format!("cannot parse the agent's response: {error}"))
+        .hint("the versions may differ: compare `peerage status` and `peerage --version`")
+}

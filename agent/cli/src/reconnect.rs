@@ -1,0 +1,39 @@
+//! `peerage reconnect`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use peerage_api::node::Meet;
+
+use super::token::read_token;
+use super::{CliResult, Client, Console};
+
+/// Reconnect to members that this node can no longer find, using Join Information from one of them.
+#[derive(Debug, Args)]
+pub struct ReconnectArgs {
+    /// Join Information from `peerage invite` on one of those members, even if expired or used
+    /// up; - reads it from stdin; if omitted, you are prompted for it
+    #[arg(conflicts_with = "file")]
+    token: Option<String>,
+    /// Read the Join Information from this file
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+pub(super) async fn reconnect(
+    args: ReconnectArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let token = read_token(args.token.as_deref(), args.file.as_deref(), console)?;
+    let met = console.with_progress("looking for the others", client.call(&Meet { token })).await?;
+    if console.wants_json() {
+        return console.json(&met);
+    }
+    let names: Vec<_> = met.met.iter().map(|member| member.name.as_str()).collect();
+    console.info(format_args!("reconnected to {} of {}", names.join(", "), met.datacenter.name));
+    for missed in &met.missed {
+        console.info(format_args!("not reached: {}", missed.message));
+    }
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! `settings history --by` and `settings revert --by`: the audit log of one node.
+
+use peerage_api::audit::{
+    AuditEntry, AuditEntryKind, ListAuditEntries, LostField, NodeRevertOutcome, RevertNodeChanges,
+    RevertedDocument,
+};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::super::table::Table;
+use super::super::text::{count, describe_change, one_line, or_unknown};
+use super::{CliResult, Client, Console, check_wait, lag};
+
+pub(super) async fn list(
+    request: ListAuditEntries,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let entries = console.with_progress("asking", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&entries);
+    }
+    if entries.is_empty() {
+        console.info(format_args!("no changes signed by {} are stored", request.node));
+        return Ok(());
+    }
+    console.table(&table(&entries))?;
+    console.info(format_args!(
+        "to revert its changes to the settings: peerage settings revert --by {} --since TIME",
+        request.node
+    ));
+    Ok(())
+}
+
+fn table(entries: &[AuditEntry]) -> Table {
+    let mut table = Table::new(&["AT", "ACTOR", "CURRENT", "CHANGE", "REVERT WITH"]);
+    for entry in entries {
+        let AuditEntry { change: wrote, path, .. } = entry;
+        let did = match entry.kind {
+            AuditEntryKind::Settings => {
+                let wrote = describe_change(&wrote.set, &wrote.unset, wrote.removed);
+                one_line(&format!("{path}: {wrote}"))
+            }
+            _ => one_line(&entry.message),
+        };
+        let holds = if entry.current { "yes" } else { "no" };
+        table.row([&*entry.at, &entry.actor, holds, &did, or_unknown(entry.command.as_deref())]);
+    }
+    table
+}
+
+pub(super) async fn revert_node(
+    request: &RevertNodeChanges,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let taken = lag::with_replication_progress(client.call(request), client, console).await?;
+    if console.wants_json() {
+        console.json(&taken)?;
+    } else {
+        report_lines(&taken).iter().for_each(|line| console.info(one_line(line)));
+    }
+    if taken.dry_run {
+        return Ok(());
+    }
+    super::approve::warn_of_all_pending(client, console).await;
+    check_wait("the revert", &taken.wait)?;
+    match taken.lost.len() {
+        0 => Ok(()),
+        lost => {
+            let lost = count(lost as u64, "field");
+            let message = format!("{lost} could not be reverted: see above");
+            let hint = "set them by hand: `peerage settings set PATH FIELD=VALUE`";
+            Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into())
+        }
+    }
+}
+
+/// Describes the revert of one document in one line.
+pub(super) fn describe_revert(RevertedDocument { path, set, unset }: &RevertedDocument) -> String {
+    let back = (!set.is_empty()).then(|| format!("{} restored", set.join(", ")));
+    let gone = (!unset.is_empty()).then(|| format!("{} unset", unset.join(", ")));
+    let what: Vec<_> = back.into_iter().chain(gone).collect();
+    format!("{path}: {}", what.join("; "))
+}
+
+/// Describes a revert: one line per item, then a summary.
+fn report_lines(taken: &NodeRevertOutcome) -> Vec<String> {
+    let NodeRevertOutcome { node, documents, lost, invites, members, commits, dry_run, .. } = taken;
+    let name = &node.name;
+    let mut lines = Vec::new();
+    lines.extend(documents.iter().map(describe_revert));
+    for LostField { path, field } in lost {
+        lines.push(format!(
+            "{path}: {field} stays as {name} wrote it: the previous value is no longer stored"
+        ));
+    }
+    for id in invites {
+        lines.push(format!("invitation {id}: revoked"));
+    }
+    for member in members {
+        lines.push(format!(
+            "{name} admitted {member}, which is still a member: peerage remove {member}"
+        ));
+    }
+    let all = count(documents.len() as u64, "document");
+    lines.push(match (dry_run, commits) {
+        (true, _) => format!("{all} would be reverted; nothing was written"),
+        (false, 0 | 1) => format!("{all} reverted"),
+        (false, commits) => format!("{all} reverted, in {commits} commits"),
+    });
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_api::{Named, WaitOutcome};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn report_lists_reverted_and_unreverted_items() {
+        let wait: WaitOutcome = serde_json::from_value(json!({
+            "wanted": "local", "reached": 1, "of": 3, "met": true, "missing": [], "reasons": []
+        }))
+        .unwrap();
+        let texts = |list: &[&str]| list.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let taken = NodeRevertOutcome {
+            node: Named { name: "pve-3".into(), id: "00".into() },
+            documents: vec![RevertedDocument {
+                path: "dns/lan".into(),
+                set: texts(&["server"]),
+                unset: texts(&["mirror", "port"]),
+            }],
+            lost: vec![LostField { path: "dns/lan".into(), field: "zone".into() }],
+            invites: texts(&["0badcafe"]),
+            members: texts(&["pve-9"]),
+            commits: 1,
+            dry_run: false,
+            wait,
+        };
+        let expected = [
+            "dns/lan: server restored; mirror, port unset",
+            "dns/lan: zone stays as pve-3 wrote it: the previous value is no longer stored",
+            "invitation 0badcafe: revoked",
+            "pve-3 admitted pve-9, which is still a member: peerage remove pve-9",
+            "1 document reverted",
+        ];
+        assert_eq!(report_lines(&taken), expected);
+    }
+}

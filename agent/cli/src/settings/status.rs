@@ -1,0 +1,105 @@
+//! `settings status` shows whether a document is applied on each node. `settings test` checks that
+//! a target accepts what a node sends.
+
+use clap::Args;
+use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget};
+
+use super::super::table::Table;
+use super::super::text::{UNKNOWN, or_unknown};
+use super::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// The document, such as storage/nas1
+    path: String,
+}
+
+pub(super) async fn status(args: StatusArgs, client: &Client, console: &mut Console) -> CliResult {
+    let request = ListApplyStatus { path: args.path };
+    let effects = console.with_progress("querying the nodes", client.call(&request)).await?;
+    if console.wants_json() {
+        return console.json(&effects);
+    }
+    console.table(&table(&effects))?;
+    let latest = effects.iter().filter_map(|effect| effect.stamp.as_ref()).max();
+    let is_good = |effect: &&NodeApplyStatus| {
+        effect.answered && effect.stamp.as_ref() == latest && effect.is_in_force()
+    };
+    let good = effects.iter().filter(is_good).count();
+    let unused = effects.iter().filter(|effect| effect.answered && effect.uses.is_empty()).count();
+    let files = match unused {
+        0 => String::new(),
+        unused => format!("; on {unused} of them nothing uses it"),
+    };
+    console.info(format_args!("applied on {good} of {} nodes{files}", effects.len()));
+    Ok(())
+}
+
+#[derive(Debug, Args)]
+pub struct TestArgs {
+    /// The target, such as notify/ops or metrics/influx
+    path: String,
+}
+
+pub(super) async fn test(args: TestArgs, client: &Client, console: &mut Console) -> CliResult {
+    let tested =
+        console.with_progress("sending", client.call(&TestTarget { path: args.path })).await?;
+    if console.wants_json() {
+        return console.json(&tested);
+    }
+    console.info(format_args!("{} sent a test to {}", tested.node, tested.path));
+    Ok(())
+}
+
+fn table(effects: &[NodeApplyStatus]) -> Table {
+    let mut table = Table::new(&["NAME", "SET", "HAS", "USED BY", "WHERE", "WHY"]);
+    for effect in effects {
+        let set = match (effect.answered, &effect.stamp) {
+            (false, _) => UNKNOWN,
+            (true, None) => "nothing",
+            (true, Some(stamp)) => stamp,
+        };
+        if effect.uses.is_empty() {
+            let why = if effect.answered { UNKNOWN } else { "it does not answer" };
+            table.row([effect.name.as_str(), set, UNKNOWN, UNKNOWN, UNKNOWN, why]);
+        }
+        for one in &effect.uses {
+            let has = one.stamp.as_deref().unwrap_or("nothing");
+            table.row([
+                effect.name.as_str(),
+                set,
+                has,
+                &one.by,
+                &one.at,
+                or_unknown(one.why.as_deref()),
+            ]);
+        }
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn status_table_shows_stored_and_applied_stamps() {
+        let effects: Vec<NodeApplyStatus> = serde_json::from_value(json!([
+            {"name": "pve-1", "id": "01", "answered": true, "stamp": "s2", "uses": [
+                {"by": "mirror", "at": "/run/x", "stamp": "s1", "why": "the disk is full"}]},
+            {"name": "pve-2", "id": "02", "answered": true, "stamp": "s2", "uses": []},
+            {"name": "pve-3", "id": "03", "answered": false, "stamp": null, "uses": []},
+        ]))
+        .unwrap();
+        let expected = "\
+NAME   SET  HAS  USED BY  WHERE   WHY
+pve-1  s2   s1   mirror   /run/x  the disk is full
+pve-2  s2   -    -        -       -
+pve-3  -    -    -        -       it does not answer
+";
+        assert_eq!(table(&effects).to_string(), expected);
+        assert!(!effects[0].is_in_force() && effects[1].is_in_force());
+    }
+}

@@ -1,0 +1,240 @@
+//! Discovers the engines on this host, and the files whose modification times reveal changes while
+//! an engine is idle. Nothing here connects to an engine.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use nix::unistd::{Uid, User};
+use peerage_model::guests::{Engine, Source};
+
+/// Configured engine paths. `None` disables an engine; engines without an entry are auto-detected.
+pub type EnginePaths = BTreeMap<Engine, Option<PathBuf>>;
+
+/// Socket of the D-Bus system bus.
+pub(super) const BUS: &str = "/run/dbus/system_bus_socket";
+
+/// The table of all Unix sockets, readable by every user (proc_net(5)).
+pub(super) const SOCKETS: &str = "/proc/net/unix";
+
+/// Maximum number of users whose rootless Podman is listed.
+const USERS_MAX: usize = 32;
+
+/// The databases of rootful Podman, before and since version 4.8. Podman writes them on every
+/// change, but not for a listing.
+const PODMAN_DATABASES: [&str; 2] =
+    ["/var/lib/containers/storage/libpod/bolt_state.db", "/var/lib/containers/storage/db.sql"];
+
+/// An engine on this host and its location.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EngineSite {
+    /// The engine, and its user if it is rootless.
+    pub source: Source,
+    /// The engine's socket or directory.
+    pub place: PathBuf,
+    /// Whether the path comes from the configuration. If so, nothing is assumed about the engine's
+    /// units and files.
+    pub is_configured: bool,
+    /// The name of the user who owns a rootless engine.
+    pub(super) owner: Option<String>,
+}
+
+/// Paths with their modification times.
+pub(super) type Mtimes = Vec<(PathBuf, Option<SystemTime>)>;
+
+/// Discovers all engines on this host. Reads files, so it may block.
+pub fn discover(places: &EnginePaths) -> Vec<EngineSite> {
+    let mut sites = Vec::new();
+    for engine in Engine::ALL {
+        let source = Source::from(engine);
+        match places.get(&engine) {
+            Some(place) => {
+                sites.extend(place.clone().map(|place| EngineSite::configured(source, place)))
+            }
+            None => {
+                let Some(site) = EngineSite::detect(source) else { continue };
+                sites.push(site);
+                if engine == Engine::Podman {
+                    let users = podman_users().into_iter().map(Some);
+                    sites.extend(
+                        users.filter_map(|user| EngineSite::detect(Source { engine, user })),
+                    );
+                }
+            }
+        }
+    }
+    sites
+}
+
+impl EngineSite {
+    /// Creates a site for an engine at a configured path.
+    pub fn configured(source: Source, place: PathBuf) -> Self {
+        Self { source, place, is_configured: true, owner: None }
+    }
+
+    /// Looks for an engine at its default location. Returns `None` if it is not installed. Reads
+    /// files, so it may block.
+    pub fn detect(source: Source) -> Option<Self> {
+        let first = |paths: &[&str]| paths.iter().map(PathBuf::from).find(|path| path.exists());
+        let beside = |programs: &[&str], place: &str| first(programs).map(|_| PathBuf::from(place));
+        let place = match (source.engine, source.user) {
+            (Engine::Podman, Some(user)) => {
+                Some(format!("/run/user/{user}/podman/podman.sock").into())
+            }
+            (_, Some(_)) | (Engine::Other, _) => None,
+            (Engine::Docker, _) => {
+                // The podman-docker package makes this a symlink to Podman's socket.
+                let is_podman =
+                    fs::read_link("/run/docker.sock").is_ok_and(|to| to.ends_with("podman.sock"));
+                beside(
+                    &["/run/docker.sock", "/usr/bin/dockerd", "/usr/sbin/dockerd"],
+                    "/run/docker.sock",
+                )
+                .filter(|_| !is_podman)
+            }
+            (Engine::Podman, _) => {
+                beside(&["/usr/bin/podman", "/usr/local/bin/podman"], "/run/podman/podman.sock")
+            }
+            (Engine::Incus, _) => first(&[
+                "/var/lib/incus/unix.socket",
+                "/run/incus/unix.socket",
+                "/var/snap/lxd/common/lxd/unix.socket",
+                "/var/lib/lxd/unix.socket",
+            ]),
+            (Engine::Libvirt, _) => {
+                first(&["/run/libvirt/virtqemud-sock-ro", "/run/libvirt/libvirt-sock-ro"])
+                    .or_else(|| beside(&["/usr/sbin/libvirtd"], "/run/libvirt/libvirt-sock-ro"))
+                    .or_else(|| beside(&["/usr/sbin/virtqemud"], "/run/libvirt/virtqemud-sock-ro"))
+            }
+            (Engine::Machined, _) => {
+                beside(&["/usr/lib/systemd/systemd-machined", "/lib/systemd/systemd-machined"], BUS)
+                    .filter(|bus| bus.exists())
+            }
+            (Engine::Lxc, _) => beside(&["/usr/bin/lxc-start"], "/var/lib/lxc"),
+            (Engine::Pve, _) => beside(&["/usr/sbin/qm"], "/etc/pve"),
+            (Engine::Qemu, _) => beside(
+                &[
+                    "/usr/share/qemu",
+                    "/usr/local/share/qemu",
+                    "/usr/share/qemu-kvm",
+                    "/usr/share/kvm",
+                ],
+                "/proc",
+            ),
+        }?;
+        let owner = source.user.map(|uid| {
+            let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
+            user.map_or_else(|| uid.to_string(), |user| user.name)
+        });
+        Some(Self { source, place, is_configured: false, owner })
+    }
+
+    /// Returns the base name, without `.socket` or `.service`, of the units that socket-activate
+    /// the engine. Such an engine never exits on its own, so if it is not running, it was stopped
+    /// on purpose.
+    pub(super) fn activation_unit(&self) -> Option<&'static str> {
+        match self.source.engine {
+            _ if self.is_configured => None,
+            Engine::Docker => Some("docker"),
+            Engine::Incus if self.place.starts_with("/var/snap") => None,
+            Engine::Incus if self.place.starts_with("/var/lib/lxd") => Some("lxd"),
+            Engine::Incus => Some("incus"),
+            _ => None,
+        }
+    }
+
+    /// Returns the modification times of the files that change when the engine starts. May block.
+    pub(super) fn startup_mtimes(&self) -> Mtimes {
+        let invocation = self
+            .activation_unit()
+            .map(|unit| format!("/run/systemd/units/invocation:{unit}.service"));
+        // The other engines are located by a directory, and access to it may be what hangs.
+        let is_socket = !matches!(self.source.engine, Engine::Lxc | Engine::Pve | Engine::Qemu);
+        let socket = is_socket.then(|| self.place.clone());
+        socket.into_iter().chain(invocation.map(PathBuf::from)).map(with_mtime).collect()
+    }
+
+    /// Returns the modification times of the files that change with the guests of an engine that
+    /// exits when idle, or `None` for other engines. May block.
+    pub(super) fn change_mtimes(&self) -> Option<Mtimes> {
+        match (self.source.engine, self.source.user) {
+            _ if self.is_configured => None,
+            (Engine::Libvirt, _) => {
+                let folders =
+                    ["/etc/libvirt/qemu", "/etc/libvirt/qemu/autostart", "/run/libvirt/qemu"];
+                let files =
+                    folders.into_iter().flat_map(|folder| sorted_entries(Path::new(folder)));
+                Some(
+                    files
+                        .filter(|file| file.extension().is_some_and(|it| it == "xml"))
+                        .map(with_mtime)
+                        .collect(),
+                )
+            }
+            (Engine::Podman, None) => {
+                let runtimes = ["/run/crun", "/run/runc", "/run/libpod/exits"];
+                Some(
+                    PODMAN_DATABASES
+                        .into_iter()
+                        .chain(runtimes)
+                        .map(|path| with_mtime(path.into()))
+                        .collect(),
+                )
+            }
+            // A user's database is in their home directory, which the helper cannot access.
+            (Engine::Podman, Some(user)) => {
+                let folders = ["crun", "runc", "libpod/tmp/exits", "containers/overlay-containers"];
+                let folders =
+                    folders.map(|folder| PathBuf::from(format!("/run/user/{user}/{folder}")));
+                Some(
+                    folders
+                        .iter()
+                        .flat_map(|folder| sorted_entries(folder))
+                        .map(with_mtime)
+                        .collect(),
+                )
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether these files reveal every change to a running guest. If not, the driver stays
+    /// subscribed to events while a guest runs.
+    pub(super) fn mtimes_reveal_all_changes(&self, mtimes: &Mtimes) -> bool {
+        let is_database = |path: &Path| PODMAN_DATABASES.iter().any(|one| path == Path::new(one));
+        mtimes.iter().any(|(path, changed)| changed.is_some() && is_database(path))
+    }
+}
+
+/// Returns the sorted entries of a directory, or nothing if it cannot be read.
+pub(super) fn sorted_entries(folder: &Path) -> Vec<PathBuf> {
+    let all = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut all: Vec<PathBuf> = all.take(4 * peerage_model::guests::GUESTS_MAX).collect();
+    all.sort();
+    all
+}
+
+/// Returns the path with its modification time.
+pub(super) fn with_mtime(path: PathBuf) -> (PathBuf, Option<SystemTime>) {
+    let changed = fs::symlink_metadata(&path).and_then(|found| found.modified()).ok();
+    (path, changed)
+}
+
+/// Returns the users whose rootless Podman is listening. The agent cannot read `/run/user`, but it
+/// can list all sockets.
+fn podman_users() -> Vec<u32> {
+    let table = fs::read(SOCKETS).unwrap_or_default();
+    let table = String::from_utf8_lossy(&table);
+    let user = |line: &str| {
+        line.split_once(" /run/user/")?.1.strip_suffix("/podman/podman.sock")?.parse().ok()
+    };
+    // Any user can give a socket any name.
+    let is_signed_in =
+        |user: &u32| *user != 0 && Path::new(&format!("/run/systemd/users/{user}")).exists();
+    let mut users: Vec<u32> = table.lines().filter_map(user).filter(is_signed_in).collect();
+    users.sort_unstable();
+    users.dedup();
+    users.truncate(USERS_MAX);
+    users
+}

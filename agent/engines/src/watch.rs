@@ -1,0 +1,233 @@
+//! The list-and-watch loop for one engine: list its guests, follow its events, and list again after
+//! any interruption.
+
+use std::time::Duration;
+
+use peerage_model::guests::{GUESTS_MAX, Guest, Health, Report, State};
+use peerage_types::backoff::Backoff;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::discovery::EngineSite;
+use super::driver::{Driver, EngineError};
+
+/// Timeout for one call. A listing that takes longer is reported as slow.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Timeout for a listing.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval between pings to the engine, and the maximum interval between reports.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Polling interval for modification times. Also the listing interval while a guest starts or
+/// stops, because not every engine sends an event when that finishes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between listings while guests run and no event arrives, in case one was lost.
+const RELIST_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Time for which events are coalesced into one listing.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+
+/// Backoff after an engine error. It ends early if the engine restarts.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
+
+/// Backoff after the event stream ends. It is also the polling interval for an engine that always
+/// closes the stream.
+const REOPEN: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+
+/// The reason why a session with an engine ended.
+enum EngineSessionEnd {
+    /// The engine may exit now; modification times will reveal the next change.
+    Idle,
+    /// The event stream ended, or is no longer needed.
+    Broken,
+}
+
+/// The state of the loop for one engine.
+pub(super) struct EngineWatcher<'w> {
+    site: &'w EngineSite,
+    reports: &'w mpsc::Sender<Report>,
+    last: Option<Report>,
+    last_sent: Instant,
+    /// Number of consecutive attempts that failed or ended immediately.
+    failures: u32,
+}
+
+impl<'w> EngineWatcher<'w> {
+    /// Runs until the engine denies access to this user.
+    pub(super) async fn run(
+        site: &'w EngineSite,
+        mut driver: impl Driver,
+        reports: &'w mpsc::Sender<Report>,
+    ) -> EngineError {
+        let mut watch = Self { site, reports, last: None, last_sent: Instant::now(), failures: 0 };
+        loop {
+            let begun = Instant::now();
+            let (life, mtimes) = (
+                watch.read_blocking(EngineSite::startup_mtimes).await,
+                watch.read_blocking(EngineSite::change_mtimes).await,
+            );
+            let sleeps = mtimes.as_ref().map(|mtimes| site.mtimes_reveal_all_changes(mtimes));
+            let outcome = watch.run_session(&mut driver, sleeps).await;
+            let _ = timeout(POLL_INTERVAL, driver.disconnect()).await;
+            let has_lasted = begun.elapsed() > 2 * CALL_TIMEOUT && watch.is_healthy();
+            let failures = if has_lasted { 0 } else { watch.failures };
+            watch.failures = failures.saturating_add(1);
+            match outcome {
+                Ok(EngineSessionEnd::Idle) => {
+                    watch.failures = 0;
+                    watch.wait_for_change(EngineSite::change_mtimes, mtimes).await;
+                }
+                Ok(EngineSessionEnd::Broken) => sleep(REOPEN.wait(failures)).await,
+                Err(error) if error.health == Health::Denied => return error,
+                Err(EngineError { health, why }) => {
+                    watch.report(Report::Trouble { health, why }).await;
+                    if timeout(
+                        RETRY.wait(failures),
+                        watch.wait_for_change(EngineSite::startup_mtimes, life),
+                    )
+                    .await
+                    .is_ok()
+                    {
+                        watch.failures = 0;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Lists the guests and follows events. `sleeps` is `Some` for an engine that exits when idle,
+    /// and says whether it may do so while guests run.
+    async fn run_session(
+        &mut self,
+        driver: &mut impl Driver,
+        sleeps: Option<bool>,
+    ) -> Result<EngineSessionEnd, EngineError> {
+        with_call_timeout(driver.connect()).await?;
+        let mut follows = sleeps.is_none();
+        if follows {
+            with_call_timeout(driver.subscribe()).await?;
+        }
+        loop {
+            let guests = match self.list(driver).await {
+                // A stopping engine aborts its calls. The next attempt determines its state.
+                Err(error) if error.health == Health::Absent && self.is_healthy() => {
+                    return Ok(EngineSessionEnd::Broken);
+                }
+                listed => listed?,
+            };
+            let is_active = guests.iter().any(|guest| !guest.state.is_off());
+            let is_transitioning =
+                guests.iter().any(|it| matches!(it.state, State::Starting | State::Stopping));
+            if sleeps.is_some_and(|always| always || !is_active) {
+                // After following events, the modification times are stale and must be read again.
+                return Ok(if follows { EngineSessionEnd::Broken } else { EngineSessionEnd::Idle });
+            }
+            if !follows {
+                with_call_timeout(driver.subscribe()).await?;
+                follows = true;
+                continue;
+            }
+            let listed = Instant::now();
+            let wait = if is_transitioning { POLL_INTERVAL } else { PING_INTERVAL };
+            loop {
+                match timeout(wait, driver.changed()).await {
+                    Ok(true) => break sleep(DEBOUNCE).await,
+                    Ok(false) => return Ok(EngineSessionEnd::Broken),
+                    Err(_)
+                        if is_transitioning
+                            || (is_active && listed.elapsed() >= RELIST_INTERVAL) =>
+                    {
+                        break;
+                    }
+                    Err(_) => with_call_timeout(driver.ping()).await?,
+                }
+                self.send_keepalive().await;
+            }
+        }
+    }
+
+    async fn list(&mut self, driver: &mut impl Driver) -> Result<Vec<Guest>, EngineError> {
+        let mut listing = std::pin::pin!(driver.list());
+        let (guests, is_slow) = match timeout(CALL_TIMEOUT, &mut listing).await {
+            Ok(listed) => (listed?, false),
+            Err(_) => {
+                if self.last.is_none() || self.is_healthy() {
+                    let why = format!("its list takes longer than {} s", CALL_TIMEOUT.as_secs());
+                    self.report(Report::Trouble { health: Health::Slow, why }).await;
+                }
+                (
+                    timeout(LIST_TIMEOUT - CALL_TIMEOUT, listing)
+                        .await
+                        .map_err(|_| timeout_error(LIST_TIMEOUT))??,
+                    true,
+                )
+            }
+        };
+        let guests: Vec<Guest> =
+            guests.into_iter().take(GUESTS_MAX + 1).map(Guest::bounded).collect();
+        self.report(Report::Listed { guests: guests.clone(), is_slow }).await;
+        Ok(guests)
+    }
+
+    /// Waits until `read` returns something other than `before`.
+    async fn wait_for_change<T: Default + PartialEq + Send + 'static>(
+        &mut self,
+        read: fn(&EngineSite) -> T,
+        before: T,
+    ) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if self.read_blocking(read).await != before {
+                return;
+            }
+            self.send_keepalive().await;
+        }
+    }
+
+    fn read_blocking<T: Default + Send + 'static>(
+        &self,
+        read: fn(&EngineSite) -> T,
+    ) -> impl Future<Output = T> + use<T> {
+        let site = self.site.clone();
+        async move { spawn_blocking(move || read(&site)).await.unwrap_or_default() }
+    }
+
+    fn is_healthy(&self) -> bool {
+        matches!(self.last, Some(Report::Listed { .. }))
+    }
+
+    async fn report(&mut self, report: Report) {
+        if self.last.as_ref() == Some(&report) {
+            return self.send_keepalive().await;
+        }
+        self.send(report.clone()).await;
+        self.last = Some(report);
+    }
+
+    /// Reports periodically that the last report is still valid.
+    async fn send_keepalive(&mut self) {
+        if self.last_sent.elapsed() >= PING_INTERVAL {
+            self.send(Report::Unchanged).await;
+        }
+    }
+
+    async fn send(&mut self, report: Report) {
+        self.last_sent = Instant::now();
+        // If the receiver is gone, the caller drops this whole future.
+        let _ = self.reports.send(report).await;
+    }
+}
+
+async fn with_call_timeout(
+    call: impl Future<Output = Result<(), EngineError>>,
+) -> Result<(), EngineError> {
+    timeout(CALL_TIMEOUT, call).await.map_err(|_| timeout_error(CALL_TIMEOUT))?
+}
+
+fn timeout_error(after: Duration) -> EngineError {
+    EngineError::new(Health::Hung, format!("it does not answer within {} s", after.as_secs()))
+}

@@ -1,0 +1,225 @@
+//! The allowlist: the operations that root permits the agent to request on this host.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use peerage_engines::EngineSite;
+use peerage_model::guests::Source;
+use peerage_model::helper::HostConfigKind;
+use serde::Deserialize;
+
+use super::dns::DnsHook;
+use super::exec::Command;
+use super::guests::{AllowedEngines, EngineAccess};
+use super::host_config::SectionTarget;
+use super::listen::Http01Port;
+use super::mount::AllowedStorage;
+use super::webroot::Webroots;
+
+/// Default path of the allowlist.
+pub const FILE: &str = "/etc/peerage/hands.toml";
+
+/// Maximum command timeout that the allowlist may set, in seconds.
+pub(super) const TIMEOUT_SECONDS_MAX: u64 = 3600;
+
+/// The parsed allowlist file.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Allowlist {
+    #[serde(default, rename = "folder")]
+    folders: Vec<AllowedDir>,
+    #[serde(default, rename = "command")]
+    commands: BTreeMap<String, Command>,
+    /// The settings sections that are applied to this host automatically.
+    #[serde(default, rename = "follow")]
+    sections: BTreeMap<String, SectionTarget>,
+    /// Where storages may be located. `None` if this host sets up no storages.
+    pub(super) storage: Option<AllowedStorage>,
+    /// Where the agent may listen for http-01. `None` if it may not.
+    #[serde(rename = "http-01")]
+    port: Option<Http01Port>,
+    #[serde(default)]
+    webroot: Webroots,
+    #[serde(default, rename = "dns")]
+    hooks: BTreeMap<String, DnsHook>,
+    #[serde(default, rename = "guests")]
+    engines: AllowedEngines,
+    /// The path of the allowlist, for messages.
+    #[serde(skip)]
+    source: PathBuf,
+}
+
+/// A directory in which files may be written, including its subdirectories.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AllowedDir {
+    pub(super) path: PathBuf,
+    /// Whether files that contain secrets from the settings may be written there.
+    #[serde(default)]
+    secrets: bool,
+}
+
+impl Allowlist {
+    /// Reads and validates the allowlist. If the file does not exist, nothing is allowed.
+    ///
+    /// # Errors
+    /// A message that describes what is wrong with the file.
+    pub(super) fn read(path: &Path) -> Result<Self, String> {
+        let wrong = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
+        let mut file = match File::open(path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self { source: path.to_owned(), ..Self::default() });
+            }
+            Err(error) => return Err(wrong(&format_args!("cannot be read: {error}"))),
+        };
+        let mut text = String::new();
+        let found = file.metadata().and_then(|found| file.read_to_string(&mut text).map(|_| found));
+        let found = found.map_err(|error| wrong(&format_args!("cannot be read: {error}")))?;
+        let own = rustix::process::geteuid().as_raw();
+        if ![0, own].contains(&found.uid()) || found.mode() & 0o022 != 0 {
+            return Err(wrong(&"is writable by users other than root, so it is ignored"));
+        }
+        let parsed: Self = toml::from_str(&text).map_err(|error| {
+            wrong(&format_args!("cannot be parsed: {}", error.to_string().trim()))
+        })?;
+        let of_storages = parsed.storage.iter().flat_map(|mounts| &mounts.folders);
+        let of_files = parsed.folders.iter().map(|folder| &folder.path);
+        for folder in of_files.chain(of_storages).chain(&parsed.webroot.folders) {
+            if !folder.is_absolute() {
+                let folder = folder.display();
+                return Err(wrong(&format_args!(
+                    "lists the directory {folder}, which is not an absolute path"
+                )));
+            }
+        }
+        let known = HostConfigKind::ALL.map(HostConfigKind::name);
+        for (name, section) in &parsed.sections {
+            if !known.contains(&name.as_str()) {
+                let known = known.join(", ");
+                return Err(wrong(&format_args!("has [follow.{name}]; a host can follow {known}")));
+            }
+            if let Some(fault) = section.validation_error() {
+                return Err(wrong(&format_args!("is wrong in [follow.{name}]: it {fault}")));
+            }
+        }
+        for (name, hook) in &parsed.hooks {
+            if let Some(fault) = hook.validation_error() {
+                return Err(wrong(&format_args!("is wrong in [dns.{name}]: it {fault}")));
+            }
+        }
+        if let Some(fault) = parsed.engines.validation_error() {
+            return Err(wrong(&format_args!("is wrong in [guests]: it {fault}")));
+        }
+        let of_hooks = parsed
+            .hooks
+            .iter()
+            .flat_map(|(name, hook)| hook.commands().map(move |one| (name, one)));
+        let of_sections =
+            parsed.sections.iter().filter_map(|(name, one)| Some((name, one.command()?)));
+        let listed = parsed.commands.iter().map(|(name, command)| (name, command.clone()));
+        for (name, command) in listed.chain(of_sections).chain(of_hooks) {
+            if command.run.first().is_none_or(String::is_empty) {
+                return Err(wrong(&format_args!("names no program for {name}")));
+            }
+            if !(1..=TIMEOUT_SECONDS_MAX).contains(&command.timeout().as_secs()) {
+                return Err(wrong(&format_args!(
+                    "gives {name} a timeout that is not from 1 to {TIMEOUT_SECONDS_MAX} seconds"
+                )));
+            }
+        }
+        Ok(Self { source: path.to_owned(), ..parsed })
+    }
+
+    /// Returns how a section is applied to this host, or `None` if it is not enabled.
+    pub(super) fn section(&self, name: &str) -> Option<&SectionTarget> {
+        self.sections.get(name)
+    }
+
+    /// Looks up an allowlisted command.
+    ///
+    /// # Errors
+    /// If there is none with this name. The message says how to add it.
+    pub(super) fn command(&self, name: &str) -> Result<&Command, String> {
+        self.commands.get(name).ok_or_else(|| {
+            format!(
+                "this node allows no command {name}: root can list it in {} as [command.{name}]",
+                self.source.display()
+            )
+        })
+    }
+
+    /// Returns the http-01 port, or a message that says how to allow it.
+    pub(super) fn port(&self) -> Result<&Http01Port, String> {
+        self.port.as_ref().ok_or_else(|| {
+            format!(
+                "this node does not let the agent listen on port 80: root allows it with [http-01] in {}",
+                self.source.display()
+            )
+        })
+    }
+
+    /// Returns an allowlisted engine, or a message that says how to allow it. May block.
+    pub(super) fn engine(
+        &self,
+        access: EngineAccess,
+        source: Source,
+        place: Option<&Path>,
+    ) -> Result<EngineSite, String> {
+        self.engines.site(access, source, place, &self.source)
+    }
+
+    /// Returns an allowlisted webroot, or a message that says how to allow it.
+    pub(super) fn webroot(&self, root: &Path) -> Result<&PathBuf, String> {
+        self.webroot.folders.iter().find(|listed| *listed == root).ok_or_else(|| {
+            format!(
+                "this node allows no webroot {}: root can list it in {} in `folders` of [webroot]",
+                root.display(),
+                self.source.display()
+            )
+        })
+    }
+
+    /// Returns an allowlisted DNS hook, or a message that says how to allow it.
+    pub(super) fn hook(&self, name: &str) -> Result<&DnsHook, String> {
+        self.hooks.get(name).ok_or_else(|| {
+            format!(
+                "this node allows no DNS hook {name}: root can list it in {} as [dns.{name}]",
+                self.source.display()
+            )
+        })
+    }
+
+    /// Returns the innermost allowlisted directory that contains `file`.
+    ///
+    /// # Errors
+    /// If there is none, or it does not allow secrets. The message says how to allow it.
+    pub(super) fn dir_containing(
+        &self,
+        file: &Path,
+        has_secrets: bool,
+    ) -> Result<&AllowedDir, String> {
+        let source = self.source.display();
+        let above = self
+            .folders
+            .iter()
+            .filter(|folder| file.starts_with(&folder.path) && file != folder.path);
+        let Some(folder) = above.max_by_key(|folder| folder.path.as_os_str().len()) else {
+            return Err(format!(
+                "this node allows no file {}: root can list its directory in {source} as [[folder]]",
+                file.display()
+            ));
+        };
+        if has_secrets && !folder.secrets {
+            return Err(format!(
+                "this node allows no secrets in {}: root can set `secrets = true` beside it in \
+                 {source}",
+                folder.path.display()
+            ));
+        }
+        Ok(folder)
+    }
+}

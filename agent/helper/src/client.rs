@@ -1,0 +1,204 @@
+//! The agent's client for the privileged helper.
+
+use std::io;
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use peerage_model::guests::{PowerOrder, PowerOutcome, Report, Source};
+use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX, RESPONSE_BYTES_MAX, Request};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+use super::allowlist::{FILE, TIMEOUT_SECONDS_MAX};
+use super::listen;
+
+/// Timeout for a response. Commands have their own, shorter timeouts.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
+
+/// Message for when the helper is not listening.
+const NOT_RUNNING_MESSAGE: &str = "this node lets the agent write no files and run no commands: root allows it by \
+                       `systemctl enable --now peerage-hands.socket`";
+
+/// Timeout for the helper's next report about an engine. A listing takes at most 30 s.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The stream of the helper's reports about one engine.
+#[derive(Debug)]
+pub struct EngineReports(BufReader<UnixStream>);
+
+impl EngineReports {
+    /// Returns the next report, or `None` if the helper has exited or hangs.
+    pub async fn next(&mut self) -> Option<Report> {
+        self.read_line().await
+    }
+
+    async fn read_line<T: DeserializeOwned>(&mut self) -> Option<T> {
+        let (mut line, mut bounded) = (Vec::new(), (&mut self.0).take(REPORT_BYTES_MAX));
+        timeout(REPORT_TIMEOUT, bounded.read_until(b'\n', &mut line)).await.ok()?.ok()?;
+        serde_json::from_slice(&line).ok()
+    }
+}
+
+/// A client for the privileged helper.
+#[derive(Debug, Clone)]
+pub struct HelperClient {
+    socket: PathBuf,
+}
+
+impl HelperClient {
+    /// Creates a client for the helper that listens on `socket`.
+    pub fn at(socket: PathBuf) -> Self {
+        Self { socket }
+    }
+
+    /// Sends a request and returns whether anything changed.
+    ///
+    /// # Errors
+    /// A message that says why the request failed. It may have been partly executed.
+    pub async fn request(&self, request: &Request) -> Result<bool, String> {
+        self.request_outcome(request).await?
+    }
+
+    /// Like [`request`](Self::request), but returns the helper's refusal as the inner error.
+    ///
+    /// # Errors
+    /// If the helper did not respond, so the outcome is unknown.
+    pub async fn request_outcome(&self, request: &Request) -> Result<Result<bool, String>, String> {
+        Ok(match self.call(request).await? {
+            None => Err(NOT_RUNNING_MESSAGE.to_owned()),
+            Some(HelperResponse::Failed(why)) => Err(why),
+            Some(answer) => Ok(answer == HelperResponse::Done { changed: true }),
+        })
+    }
+
+    /// Sends a request for a feature that is disabled unless the allowlist has this `table`. If it
+    /// is disabled, returns a message that says how to enable it.
+    ///
+    /// # Errors
+    /// As for [`request`](Self::request).
+    pub async fn request_if_enabled(
+        &self,
+        request: &Request,
+        table: &str,
+    ) -> Result<Option<String>, String> {
+        match self.call(request).await? {
+            None => Ok(Some(NOT_RUNNING_MESSAGE.to_owned())),
+            Some(HelperResponse::Off) => {
+                Ok(Some(format!("it is off here: root turns it on with [{table}] in {FILE}")))
+            }
+            Some(HelperResponse::Failed(why)) => Err(why),
+            Some(HelperResponse::Done { .. } | HelperResponse::Taken(_)) => Ok(None),
+        }
+    }
+
+    /// Obtains a non-blocking listener on the http-01 port. Dropping it releases the port.
+    ///
+    /// # Errors
+    /// If the allowlist does not permit it, or the port is in use. The message says what to do.
+    pub async fn listen(&self) -> Result<TcpListener, String> {
+        match self.call_with_fd(&Request::Listen).await?.ok_or(NOT_RUNNING_MESSAGE)? {
+            (HelperResponse::Failed(why), _) => Err(why),
+            (_, Some(socket)) => Ok(socket.into()),
+            (_, None) => {
+                Err("the socket did not arrive: the agent may have too many open files".to_owned())
+            }
+        }
+    }
+
+    /// Subscribes to reports about an engine's guests. `place` is the engine's configured path.
+    ///
+    /// # Errors
+    /// If the allowlist does not permit it. The message says how to allow it.
+    pub async fn watch_guests(
+        &self,
+        source: Source,
+        place: Option<PathBuf>,
+    ) -> Result<EngineReports, String> {
+        let stream = self
+            .send(&Request::Guests { source, place })
+            .await
+            .map_err(|_| not_running_message(source, "list"))?;
+        let mut reports = EngineReports(BufReader::new(stream));
+        match reports.read_line().await {
+            Some(HelperResponse::Failed(why)) => Err(why),
+            Some(_) => Ok(reports),
+            None => {
+                Err("peerage helper, which queries it for the agent, does not answer".to_owned())
+            }
+        }
+    }
+
+    /// Starts or stops a guest. The inner error comes from the engine, or says that the helper
+    /// exited during the request.
+    ///
+    /// # Errors
+    /// If the allowlist does not permit it. The message says how to allow it.
+    pub async fn power(
+        &self,
+        order: PowerOrder,
+        place: Option<PathBuf>,
+    ) -> Result<Result<PowerOutcome, String>, String> {
+        let source = order.source;
+        match self.call(&Request::Power { order, place }).await {
+            Ok(Some(HelperResponse::Taken(taken))) => Ok(taken),
+            Ok(Some(HelperResponse::Failed(why))) => Err(why),
+            Ok(_) => Err(not_running_message(source, "power")),
+            Err(why) => Ok(Err(why)),
+        }
+    }
+
+    /// Returns the paths that change when root allows something new: the default allowlist and the
+    /// socket.
+    pub fn watched_paths(&self) -> [PathBuf; 2] {
+        [FILE.into(), self.socket.clone()]
+    }
+
+    async fn call(&self, request: &Request) -> Result<Option<HelperResponse>, String> {
+        Ok(self.call_with_fd(request).await?.map(|(answer, _)| answer))
+    }
+
+    /// Sends a request with a timeout. Returns `None` if the helper is not listening.
+    async fn call_with_fd(&self, request: &Request) -> Result<Option<HelperReply>, String> {
+        let helper = "the privileged helper (peerage helper)";
+        match timeout(RESPONSE_TIMEOUT, self.exchange(request)).await {
+            Ok(Ok(answer)) => Ok(Some(answer)),
+            Ok(Err(error)) if is_missing(&error) => Ok(None),
+            Ok(Err(error)) => Err(format!("{helper} ended: {error}")),
+            Err(_) => Err(format!("{helper} does not answer")),
+        }
+    }
+
+    async fn exchange(&self, request: &Request) -> io::Result<HelperReply> {
+        let stream = self.send(request).await?;
+        let (first, socket) = listen::receive_fd(&stream).await?;
+        let mut answer = vec![first];
+        BufReader::new(stream).take(RESPONSE_BYTES_MAX).read_until(b'\n', &mut answer).await?;
+        Ok((serde_json::from_slice(&answer)?, socket))
+    }
+
+    async fn send(&self, request: &Request) -> io::Result<UnixStream> {
+        let mut stream = UnixStream::connect(&self.socket).await?;
+        let mut line = serde_json::to_vec(request)?;
+        line.push(b'\n');
+        stream.write_all(&line).await?;
+        Ok(stream)
+    }
+}
+
+/// A response, and the socket that was passed with it, if any.
+type HelperReply = (HelperResponse, Option<OwnedFd>);
+
+fn not_running_message(source: Source, key: &str) -> String {
+    format!(
+        "root allows it with `{key} = [\"{}\"]` in [guests] of {FILE}, and `systemctl enable --now peerage-hands.socket`",
+        source.engine
+    )
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+}

@@ -1,0 +1,182 @@
+//! Runs commands as child processes with a timeout.
+
+use std::io;
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde::Deserialize;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::unix::pipe;
+use tokio::process::{Child, ChildStdin};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+/// Default command timeout, in seconds.
+const TIMEOUT_SECONDS: u64 = 60;
+
+/// Search path for programs.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Placeholder in a command's arguments for the file that it validates.
+pub(super) const FILE_PLACEHOLDER: &str = "{file}";
+
+/// Grace period between SIGTERM and SIGKILL for a command that timed out.
+const KILL_GRACE: Duration = Duration::from_secs(5);
+
+/// Time to wait for remaining output after a command exits. A background process may keep the pipe
+/// open.
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Maximum length of a log line, in bytes. Longer lines are split.
+const LINE_MAX: u64 = 500;
+
+/// An allowlisted command.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Command {
+    /// The program, and its arguments.
+    pub(super) run: Vec<String>,
+    /// Timeout in seconds.
+    pub(super) timeout: Option<u64>,
+}
+
+impl Command {
+    pub(super) fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.unwrap_or(TIMEOUT_SECONDS))
+    }
+}
+
+/// Options for running a command.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RunOptions<'a> {
+    /// The file that the command validates.
+    pub(super) file: Option<&'a Path>,
+    /// The command's standard input.
+    pub(super) input: &'a str,
+    /// Environment variables in addition to `PATH` and `LANG`.
+    pub(super) environment: &'a [(&'a str, &'a str)],
+    /// Whether the output may contain secrets, which must not appear in logs or messages.
+    pub(super) has_secrets: bool,
+    /// Whether the output is returned to the caller as one line instead of being logged.
+    pub(super) is_quiet: bool,
+}
+
+/// Runs a command to completion. Logs its output and returns the last line.
+///
+/// # Errors
+/// If it cannot be started, times out or fails. The message includes its last line of output.
+pub(super) async fn run(
+    name: &str,
+    command: &Command,
+    options: RunOptions<'_>,
+) -> Result<String, String> {
+    let checked_file = options.file.map(Path::to_string_lossy).unwrap_or_default();
+    let argv: Vec<_> =
+        command.run.iter().map(|word| word.replace(FILE_PLACEHOLDER, &checked_file)).collect();
+    let failed = |why: &dyn std::fmt::Display| format!("the command {name} {why}");
+    let (mut child, output) = spawn(&argv, options.environment)
+        .map_err(|error| failed(&format_args!("cannot be started ({}): {error}", argv[0])))?;
+    let (printed, last) = watch::channel(String::new());
+    let logged_as = (!options.is_quiet).then(|| name.to_owned());
+    let printing = tokio::spawn(capture_output(logged_as, output, printed, !options.has_secrets));
+    let (id, stdin) = (child.id(), child.stdin.take());
+    let ended =
+        timeout(command.timeout(), write_stdin_and_wait(&mut child, stdin, options.input)).await;
+    let outcome = match ended {
+        Ok(Ok(status)) if status.success() => Ok(()),
+        Ok(Ok(status)) => Err(failed(&format_args!("failed ({status})"))),
+        Ok(Err(error)) => Err(failed(&format_args!("cannot be waited for: {error}"))),
+        Err(_) => {
+            terminate(&mut child, id).await;
+            Err(failed(&format_args!(
+                "took longer than {} s, and was ended",
+                command.timeout().as_secs()
+            )))
+        }
+    };
+    let _ = timeout(OUTPUT_DRAIN_TIMEOUT, printing).await;
+    let last = last.borrow().clone();
+    let outcome =
+        outcome.map_err(|why| if last.is_empty() { why } else { format!("{why}: {last}") });
+    match &outcome {
+        _ if options.is_quiet => {}
+        Ok(()) => info!("the command {name} is done"),
+        Err(why) => warn!("{why}"),
+    }
+    outcome.map(|()| last)
+}
+
+/// Spawns the command in its own process group, with one pipe for stdout and stderr.
+fn spawn(argv: &[String], environment: &[(&str, &str)]) -> io::Result<(Child, pipe::Receiver)> {
+    let (output, printed) = io::pipe()?;
+    let child = tokio::process::Command::new(&argv[0])
+        .args(&argv[1..])
+        .env_clear()
+        .envs(environment.iter().copied())
+        .env("PATH", PATH)
+        .env("LANG", "C.UTF-8")
+        .current_dir("/")
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(printed.try_clone()?)
+        .stderr(printed)
+        .spawn()?;
+    Ok((child, pipe::Receiver::from_owned_fd(output.into())?))
+}
+
+/// Writes `input` to the command and waits for it to exit, even if it does not read all of it.
+async fn write_stdin_and_wait(
+    child: &mut Child,
+    stdin: Option<ChildStdin>,
+    input: &str,
+) -> io::Result<ExitStatus> {
+    let feeding = async {
+        if let Some(mut stdin) = stdin {
+            let _ = stdin.write_all(input.as_bytes()).await;
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        ended = child.wait() => ended,
+        () = feeding => unreachable!("it waits for the end"),
+    }
+}
+
+/// Terminates a command that timed out, together with its process group.
+async fn terminate(child: &mut Child, id: Option<u32>) {
+    let Some(group) = id.and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
+    let _ = kill_process_group(group, Signal::TERM);
+    let _ = timeout(KILL_GRACE, child.wait()).await;
+    // Linux allocates pids cyclically, so this one has not been reused yet.
+    let _ = kill_process_group(group, Signal::KILL);
+    let _ = child.wait().await;
+}
+
+/// Logs each line of output unless it is secret, and keeps the last one. Without a `name`, keeps
+/// the first lines instead and logs nothing.
+async fn capture_output(
+    name: Option<String>,
+    output: pipe::Receiver,
+    last: watch::Sender<String>,
+    is_public: bool,
+) {
+    let mut lines = BufReader::new(output);
+    let mut line = Vec::new();
+    while let Ok(1..) = (&mut lines).take(LINE_MAX).read_until(b'\n', &mut line).await {
+        let text = String::from_utf8_lossy(&line).trim().to_owned();
+        if is_public && !text.is_empty() {
+            match &name {
+                Some(name) => {
+                    info!("{name}: {text}");
+                    last.send_replace(text);
+                }
+                None if last.borrow().len() as u64 >= LINE_MAX => {}
+                None => last.send_modify(|all| *all = format!("{all} {text}").trim().to_owned()),
+            }
+        }
+        line.clear();
+    }
+}

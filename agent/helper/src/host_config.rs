@@ -1,0 +1,163 @@
+//! Applies settings sections to the host's own configuration, if the allowlist enables them: host
+//! names, time servers and trusted certificate authorities.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use peerage_model::helper::{NewFile, Text};
+use serde::Deserialize;
+
+use super::exec::Command;
+use super::write::FileDraft;
+
+/// Name prefix of our files in a shared directory.
+const FILE_PREFIX: &str = "peerage-";
+
+/// Marker lines around our block in a shared file.
+const BEGIN: &str = "# begin of peerage: these lines come from the settings of the Data Center";
+const END: &str = "# end of peerage";
+
+/// A `[follow.NAME]` table: where a section's rendered texts are written, and the command to run
+/// afterwards.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SectionTarget {
+    /// A file that contains only the text.
+    file: Option<PathBuf>,
+    /// A shared file that contains the text as a marked block.
+    block: Option<PathBuf>,
+    /// A directory with one file per text.
+    folder: Option<PathBuf>,
+    /// The name of the text to write to the file. Defaults to the first text.
+    form: Option<String>,
+    /// The command to run after a change.
+    #[serde(default)]
+    run: Vec<String>,
+    timeout: Option<u64>,
+}
+
+impl SectionTarget {
+    /// Returns the table's validation error, if any.
+    pub(super) fn validation_error(&self) -> Option<&'static str> {
+        let places = [&self.file, &self.block, &self.folder].into_iter().flatten();
+        match places.clone().count() {
+            1 if places.clone().all(|place| place.is_absolute()) => None,
+            1 => Some("names a path that is not absolute"),
+            _ => Some("must name one of file, block and folder"),
+        }
+    }
+
+    /// Returns the command to run after a change.
+    pub(super) fn command(&self) -> Option<Command> {
+        let run = self.run.clone();
+        (!run.is_empty()).then_some(Command { run, timeout: self.timeout })
+    }
+
+    /// Writes these texts to the host, replacing whatever was written before. Returns whether
+    /// anything changed.
+    pub(super) fn apply(&self, texts: &[Text]) -> io::Result<bool> {
+        let chosen = match &self.form {
+            Some(form) => texts.iter().find(|text| text.name == *form),
+            None => texts.first(),
+        };
+        if chosen.is_none() && !texts.is_empty() {
+            let forms: Vec<_> = texts.iter().map(|text| text.name.as_str()).collect();
+            return Err(io::Error::other(format!("`form` must be one of {}", forms.join(", "))));
+        }
+        let text = chosen.map_or("", |text| text.text.as_str());
+        match (&self.file, &self.block, &self.folder) {
+            (Some(file), _, _) if text.is_empty() => remove(file),
+            (Some(file), _, _) => install_if_changed(plain_draft(file, text)?),
+            (_, Some(file), _) => {
+                install_if_changed(FileDraft::edit_existing(file, |old| with_block(old, text))?)
+            }
+            (_, _, Some(folder)) => {
+                let mut is_changed = false;
+                let names: Vec<_> =
+                    texts.iter().map(|text| format!("{FILE_PREFIX}{}", text.name)).collect();
+                for (name, text) in names.iter().zip(texts) {
+                    is_changed |= install_if_changed(plain_draft(&folder.join(name), &text.text)?)?;
+                }
+                let entries = match fs::read_dir(folder) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(is_changed),
+                    entries => entries?,
+                };
+                for entry in entries {
+                    let name = entry?.file_name();
+                    let is_ours = name.to_str().is_some_and(|name| name.starts_with(FILE_PREFIX));
+                    if is_ours && !names.iter().any(|known| OsStr::new(known) == name) {
+                        is_changed |= remove(&folder.join(name))?;
+                    }
+                }
+                Ok(is_changed)
+            }
+            (None, None, None) => Ok(false),
+        }
+    }
+}
+
+fn plain_draft(path: &Path, text: &str) -> io::Result<FileDraft> {
+    let file =
+        NewFile { path: path.to_owned(), text: text.to_owned(), mode: 0o644, ..NewFile::default() };
+    FileDraft::new(Path::new("/"), file)
+}
+
+/// Installs a file if it differs from the existing one. Returns whether it did.
+pub(super) fn install_if_changed(draft: FileDraft) -> io::Result<bool> {
+    let differs = draft.differs()?;
+    if differs {
+        draft.prepare()?;
+        draft.install()?;
+    }
+    Ok(differs)
+}
+
+/// Removes a file. Returns whether it existed.
+pub(super) fn remove(file: &Path) -> io::Result<bool> {
+    match fs::remove_file(file) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns `old` with our block replaced by `block`, or removed if `block` is empty.
+fn with_block(old: &str, block: &str) -> io::Result<String> {
+    let line = |line: &str| old.lines().position(|other| other == line);
+    let lines: Vec<&str> = old.lines().collect();
+    let (before, after) = match (line(BEGIN), line(END)) {
+        (Some(begin), Some(end)) if begin < end => (&lines[..begin], &lines[end + 1..]),
+        (None, None) => (&lines[..], &lines[lines.len()..]),
+        // Without both markers it is unknown which lines are ours.
+        _ => {
+            return Err(io::Error::other(
+                "the block lacks its first or last line: remove the rest of it",
+            ));
+        }
+    };
+    let ours = [BEGIN].into_iter().chain(block.lines()).chain([END]);
+    let ours = ours.filter(|_| !block.is_empty());
+    let lines = before.iter().copied().chain(ours).chain(after.iter().copied());
+    Ok(lines.map(|line| format!("{line}\n")).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_is_replaced_in_place_and_removed_cleanly() {
+        assert!(with_block(&format!("{BEGIN}\n10.0.0.7 mine\n"), "10.0.0.1 a\n").is_err());
+        let with_block = |old: &str, block| with_block(old, block).unwrap();
+        let first = with_block("127.0.0.1 localhost\n", "10.0.0.1 a\n");
+        assert_eq!(first, format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.1 a\n{END}\n"));
+        let later = with_block(&(first + "::1 localhost\n"), "10.0.0.2 a\n10.0.0.3 b\n");
+        assert_eq!(
+            later,
+            format!("127.0.0.1 localhost\n{BEGIN}\n10.0.0.2 a\n10.0.0.3 b\n{END}\n::1 localhost\n")
+        );
+        assert_eq!(with_block(&later, ""), "127.0.0.1 localhost\n::1 localhost\n");
+    }
+}

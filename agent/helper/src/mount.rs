@@ -1,0 +1,282 @@
+//! Mounts storages through systemd mount units.
+//!
+//! Every step is idempotent, so the next process completes the work of one that was killed. This
+//! process never enters a mounted directory, where a dead server would block it;
+//! [`probe`](super::probe::probe) does that.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use peerage_model::helper::{Layout, MOUNT_SECONDS, MountUnit, NewFile, Storage};
+use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
+use serde::Deserialize;
+use tokio::task::spawn_blocking;
+use tracing::info;
+
+use super::exec::{Command, RunOptions, run};
+use super::host_config::{install_if_changed, remove};
+use super::nofollow;
+use super::probe::{StorageProbe, is_mounted, probe, resolve_storage_dir};
+use super::write::FileDraft;
+
+/// Directory of the mount units. systemd mounts them at boot, even without the agent.
+const UNIT_DIR: &str = "/etc/systemd/system";
+
+/// Directory for credentials, and for the record of the options with which each storage was
+/// mounted.
+const STATE_DIR: &str = "/etc/peerage/storage";
+
+/// Extension of the state file which records that root created the mount point, so that it is not
+/// removed.
+const KEEP: &str = "keep";
+
+/// The `[storage]` table of the allowlist.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AllowedStorage {
+    /// The directories in which storages may be located. Only direct children are allowed, so that
+    /// no storage is nested in another, whose server could redirect root with a symlink.
+    pub(super) folders: Vec<PathBuf>,
+}
+
+impl AllowedStorage {
+    /// Returns the layout of a storage, if its location is allowed.
+    pub(super) fn layout(&self, id: &str, storage: &Storage) -> Result<Layout, String> {
+        let layout = storage.layout(id, &state_file(&storage.path, "credentials"))?;
+        let above = Path::new(&layout.path).parent().unwrap_or(Path::new("/"));
+        match self.folders.iter().any(|listed| listed == above) {
+            true => Ok(layout),
+            false => Err(format!(
+                "this node allows no storage in {}: root can list it in helper.toml, in `folders` \
+                 of [storage]",
+                above.display()
+            )),
+        }
+    }
+}
+
+/// Mounts a storage if necessary, creates its directories, and checks that it responds.
+pub(super) async fn set_up(id: &str, layout: Layout, creates: bool) -> Result<(), String> {
+    let Layout { path, unit, mount_point, folders } = layout;
+    let is_up_to_date = match &unit {
+        Some(unit) => mount(id, &path, unit, creates).await?,
+        None => true,
+    };
+    probe(&StorageProbe { path, creates, mount_point, folders }).await?;
+    match unit.filter(|_| !is_up_to_date) {
+        None => Ok(()),
+        Some(MountUnit { name, .. }) => Err(format!(
+            "it is still mounted with its earlier options: when nothing uses it, root runs `systemctl restart '{name}'`"
+        )),
+    }
+}
+
+/// Installs the unit and mounts the storage. Returns whether the active mount matches the unit. A
+/// storage is never remounted for new options, because that would stop the programs that use it on
+/// all hosts at once.
+async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<bool, String> {
+    let (file, name) = (Path::new(UNIT_DIR).join(&unit.name), unit.name.as_str());
+    let before = tokio::fs::read_to_string(&file).await.ok();
+    let is_up = is_mounted(path).map_err(|error| error.to_string())?;
+    match before.as_deref().map(MountUnit::storage_of) {
+        Some(Some((owner, _))) if owner == id => {}
+        Some(Some((owner, _))) => return Err(format!("storage/{owner} has the folder {path}")),
+        None if !is_up && property(name, "FragmentPath").await?.is_empty() => {}
+        _ => return Err(format!("this host mounts something at {path} by itself")),
+    }
+    let mut is_up_to_date = true;
+    if is_up {
+        // systemd generates a new invocation id for each mount.
+        let (mounting, record) =
+            (property(name, "InvocationID").await? + "\n", state_file(path, "mounted"));
+        let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
+        let in_use = known.strip_prefix(&mounting).or(before.as_deref()).unwrap_or_default();
+        is_up_to_date = in_use == unit.text;
+        write_or_remove(record, (!is_up_to_date).then(|| format!("{mounting}{in_use}")), 0o600)
+            .await?;
+    } else {
+        run_blocking(path, move |path| protect_mount_point(path, creates)).await?;
+    }
+    // Write the unit first: it is how the credentials file is found for cleanup after the storage
+    // is deleted.
+    let is_new = write_or_remove(file, Some(unit.text.clone()), 0o644).await?;
+    write_or_remove(state_file(path, "credentials"), unit.credentials.clone(), 0o600).await?;
+    write_or_remove(state_file(path, KEEP), (!creates).then(String::new), 0o600).await?;
+    let is_known = !is_new
+        && property(name, "NeedDaemonReload").await? == "no"
+        && property(name, "UnitFileState").await? == "enabled";
+    if !is_known {
+        // This also makes systemd read the unit.
+        systemctl(&["enable", "--quiet", name]).await?;
+    }
+    if !is_up {
+        let begun = SystemTime::now();
+        if systemctl(&["start", name]).await.is_err() {
+            return Err(failure_message("mounted", name, begun).await);
+        }
+        info!("mounted storage/{id} at {path}");
+    }
+    Ok(is_up_to_date)
+}
+
+/// A mount unit that peerage manages.
+#[derive(Debug)]
+pub(super) struct ManagedMount {
+    id: String,
+    pub(super) path: String,
+    unit: String,
+}
+
+impl ManagedMount {
+    /// Lists all managed mount units, except those of the storages in `kept`.
+    pub(super) async fn list_except(
+        kept: BTreeMap<String, Option<String>>,
+    ) -> Result<Vec<Self>, String> {
+        let read = move |unit: String| {
+            let text = fs::read_to_string(Path::new(UNIT_DIR).join(&unit)).ok()?;
+            let (id, path) = MountUnit::storage_of(&text)?;
+            let is_here =
+                |at: &Option<String>| at.as_ref().is_none_or(|at| Path::new(at) == Path::new(path));
+            (!kept.get(id).is_some_and(is_here)).then(|| Self {
+                id: id.into(),
+                path: path.into(),
+                unit,
+            })
+        };
+        run_blocking(UNIT_DIR, move |units| {
+            let entries = match fs::read_dir(units) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+                entries => entries?,
+            };
+            let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+            Ok(names.filter(|name| name.ends_with(".mount")).filter_map(read).collect())
+        })
+        .await
+    }
+
+    /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
+    /// point.
+    pub(super) async fn remove(&self) -> Result<(), String> {
+        let (Self { id, path, unit }, begun) = (self, SystemTime::now());
+        systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
+        // Otherwise systemd would stop the services that require the mount, on every attempt.
+        let stopped = systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
+        if is_mounted(path).map_err(|error| error.to_string())? {
+            return Err(format!(
+                "storage/{id}: {}",
+                failure_message("unmounted", unit, begun).await
+            ));
+        }
+        stopped?;
+        // A directory that is missing or not empty is left alone.
+        let keep = state_file(path, KEEP);
+        let _ = run_blocking(path, move |path| {
+            set_immutable(&open_mount_point(path, false)?, false);
+            if keep.exists() { Ok(()) } else { fs::remove_dir(path) }
+        })
+        .await;
+        for file in [
+            state_file(path, "credentials"),
+            state_file(path, "mounted"),
+            state_file(path, KEEP),
+            Path::new(UNIT_DIR).join(unit),
+        ] {
+            run_blocking(file, remove).await?;
+        }
+        // This fails unless the unit had failed.
+        let _ = systemctl(&["reset-failed", unit]).await;
+        info!("unmounted storage/{id} at {path}");
+        systemctl(&["daemon-reload"]).await.map(drop)
+    }
+}
+
+/// Prepares a mount point so that no program can write into it while nothing is mounted.
+fn protect_mount_point(path: &Path, creates: bool) -> io::Result<()> {
+    let folder = open_mount_point(path, creates)?;
+    // Every directory contains `.` and `..`.
+    if Dir::read_from(&folder)?.nth(2).is_some() {
+        return Err(io::Error::other("it is not empty, and a mount would hide its files"));
+    }
+    if !ioctl_getflags(&folder).is_ok_and(|flags| flags.contains(IFlags::IMMUTABLE)) {
+        fchmod(&folder, Mode::from_raw_mode(0o555))?;
+        set_immutable(&folder, true);
+    }
+    Ok(())
+}
+
+/// Opens the underlying mount point on the host, never the mounted storage.
+fn open_mount_point(path: &Path, creates: bool) -> io::Result<OwnedFd> {
+    let place = resolve_storage_dir(path, creates)?;
+    match is_mounted(&path.to_string_lossy())? {
+        true => Err(io::Error::other("it was mounted just now")),
+        false => nofollow::reopen(place),
+    }
+}
+
+/// Sets or clears the immutable flag, which also applies to root. If the file system lacks it, only
+/// the mode keeps other users out.
+fn set_immutable(folder: &OwnedFd, is_on: bool) {
+    if let Ok(mut flags) = ioctl_getflags(folder) {
+        flags.set(IFlags::IMMUTABLE, is_on);
+        let _ = ioctl_setflags(folder, flags);
+    }
+}
+
+/// Returns the path of a state file for the mount at `folder`. It is keyed by directory because a
+/// storage that was recreated elsewhere briefly has two mounts.
+fn state_file(folder: &str, ending: &str) -> PathBuf {
+    Path::new(STATE_DIR).join(format!("{}.{ending}", folder.trim_matches('/').replace('/', "+")))
+}
+
+/// Writes `text` to a file, or removes the file if it is `None`. Returns whether anything changed.
+async fn write_or_remove(file: PathBuf, text: Option<String>, mode: u32) -> Result<bool, String> {
+    run_blocking(file, move |path| match text {
+        Some(text) => install_if_changed(FileDraft::new(
+            Path::new("/"),
+            NewFile { path: path.into(), text, mode, ..NewFile::default() },
+        )?),
+        None => remove(path),
+    })
+    .await
+}
+
+async fn run_blocking<T: Send + 'static>(
+    path: impl Into<PathBuf>,
+    step: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let path = path.into();
+    let done =
+        spawn_blocking(move || step(&path).map_err(|error| format!("{}: {error}", path.display())));
+    done.await.map_err(|error| error.to_string())?
+}
+
+/// Builds the error message for a failed mount or unmount, with the journal output of `mount` or
+/// `umount` after `since`.
+async fn failure_message(wanted: &str, unit: &str, since: SystemTime) -> String {
+    let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    let (since, of_unit) = (format!("--since=@{since:.3}"), format!("_SYSTEMD_UNIT={unit}"));
+    let _ = system("journalctl", &["--sync"]).await;
+    let output = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
+    match output.unwrap_or_default().as_str() {
+        "" => format!("it cannot be {wanted}: `systemctl status '{unit}'` shows why"),
+        output => format!("it cannot be {wanted}: {output}"),
+    }
+}
+
+async fn property(unit: &str, name: &str) -> Result<String, String> {
+    systemctl(&["show", "--value", "--property", name, unit]).await
+}
+
+async fn systemctl(args: &[&str]) -> Result<String, String> {
+    system("systemctl", args).await
+}
+
+async fn system(program: &str, args: &[&str]) -> Result<String, String> {
+    let args = [program].into_iter().chain(args.iter().copied()).map(str::to_owned);
+    let command = Command { run: args.collect(), timeout: Some(2 * MOUNT_SECONDS) };
+    run(program, &command, RunOptions { is_quiet: true, ..RunOptions::default() }).await
+}

@@ -1,0 +1,459 @@
+//! The helper's server: the root process that executes allowlisted requests.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::os::unix::net::UnixListener as Listener;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use futures_util::FutureExt as _;
+use peerage_engines::EngineSite;
+use peerage_model::guests::Source;
+use peerage_model::helper::{HelperResponse, NewFile, REQUEST_BYTES_MAX, Request};
+use rustix::fs::Mode;
+use rustix::process::umask;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::allowlist::Allowlist;
+use super::exec::{self, Command, RunOptions, run};
+use super::guests::{self, EngineAccess};
+use super::mount::{ManagedMount, set_up};
+use super::write::FileDraft;
+use super::{deploy, listen, webroot};
+
+/// Idle time after which a socket-activated process exits. systemd starts it again for the next
+/// request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Timeout for reading a request.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of concurrent requests; further ones wait. Equal to the maximum number of
+/// consumers in an agent.
+const CONCURRENT_REQUESTS_MAX: usize = 512;
+
+/// Timeout for an earlier request on the same storage to finish. That request may be blocked in the
+/// kernel forever.
+const STORAGE_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Startup options of the helper.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Path of the allowlist.
+    pub file: PathBuf,
+    /// The socket to listen on. If `None`, systemd must pass a listening socket as standard input.
+    pub socket: Option<PathBuf>,
+}
+
+/// Serves the agent's requests, as far as the allowlist permits them.
+///
+/// # Errors
+/// If the helper cannot listen.
+pub fn serve(options: Options) -> anyhow::Result<()> {
+    let (listener, idle) = match &options.socket {
+        Some(socket) => (bind(socket)?, None),
+        None => (systemd_listener()?, Some(IDLE_TIMEOUT)),
+    };
+    listener.set_nonblocking(true)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let listener = UnixListener::from_std(listener)?;
+        let server = HelperServer::new(options.file);
+        let mut in_flight = JoinSet::new();
+        loop {
+            if in_flight.len() >= CONCURRENT_REQUESTS_MAX {
+                in_flight.join_next().await;
+                continue;
+            }
+            let next = timeout(idle.unwrap_or(Duration::MAX), listener.accept());
+            let next = next.await;
+            while in_flight.try_join_next().is_some() {}
+            match next {
+                Ok(Ok((stream, _))) => {
+                    drop(in_flight.spawn(server.clone().handle_connection(stream)))
+                }
+                Ok(Err(error)) => {
+                    warn!("cannot accept a request: {error}");
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                // A request that arrives now stays queued on the socket, and systemd starts a new
+                // process for it.
+                Err(_) if in_flight.is_empty() => return Ok(()),
+                Err(_) => {}
+            }
+        }
+    })
+}
+
+/// Returns the listening socket that systemd passed as standard input.
+fn systemd_listener() -> anyhow::Result<Listener> {
+    let stdin = io::stdin();
+    if !rustix::net::sockopt::socket_acceptconn(stdin.as_fd()).unwrap_or(false) {
+        bail!(
+            "systemd starts this command when the agent needs it (peerage-hands.socket); where there is no \
+             systemd, --listen says where it listens"
+        );
+    }
+    Ok(stdin.as_fd().try_clone_to_owned()?.into())
+}
+
+/// Binds a socket and gives it the same owner as its directory.
+fn bind(socket: &Path) -> anyhow::Result<Listener> {
+    let listens = || format!("cannot listen on {}", socket.display());
+    match fs::remove_file(socket) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(error).with_context(listens);
+        }
+        _ => {}
+    }
+    // Use the umask, so that the mode is correct from the start and no second path lookup can be
+    // redirected.
+    let mask = umask(Mode::from_raw_mode(0o177));
+    let listener = Listener::bind(socket);
+    umask(mask);
+    let listener = listener.with_context(listens)?;
+    let folder = socket.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let owner = fs::metadata(folder.unwrap_or(Path::new("."))).with_context(listens)?;
+    lchown(socket, Some(owner.uid()), Some(owner.gid())).with_context(listens)?;
+    Ok(listener)
+}
+
+/// State shared by all requests.
+#[derive(Debug)]
+pub(super) struct HelperServer {
+    file: PathBuf,
+    /// One lock per directory, command or other resource, which serializes the requests that use
+    /// it.
+    locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl HelperServer {
+    pub(super) fn new(file: PathBuf) -> Arc<Self> {
+        Arc::new(Self { file, locks: Mutex::default() })
+    }
+
+    /// Handles one connection, which carries one request.
+    pub(super) async fn handle_connection(self: Arc<Self>, mut stream: UnixStream) {
+        let outcome = match read_request(&mut stream).await {
+            Ok(Request::Guests { source, place }) => {
+                let engine = || self.engine(EngineAccess::List, source, place.clone());
+                match engine().await {
+                    Ok(site) => {
+                        return guests::stream_reports(&site, &mut stream, || {
+                            engine().map(|it| it.is_ok())
+                        })
+                        .await;
+                    }
+                    // Not logged, because the agent displays this error and keeps retrying.
+                    Err(why) => Ok(HelperResponse::Failed(why)),
+                }
+            }
+            Ok(request) => self.execute(request, &stream).await,
+            Err(why) => Err(why),
+        };
+        let answer = outcome
+            .inspect_err(|why| warn!("not done: {why}"))
+            .unwrap_or_else(HelperResponse::Failed);
+        let mut line = serde_json::to_vec(&answer).unwrap_or_default();
+        line.push(b'\n');
+        // If the agent has restarted in the meantime, it repeats the request.
+        let _ = stream.write_all(&line).await;
+    }
+
+    async fn execute(
+        &self,
+        request: Request,
+        stream: &UnixStream,
+    ) -> Result<HelperResponse, String> {
+        let file = self.file.clone();
+        let allowed = spawn_blocking(move || Allowlist::read(&file)).await;
+        let allowed = allowed.map_err(|error| error.to_string())??;
+        let changed = match request {
+            Request::Run { command, input, has_secrets, loads } => {
+                let listed = allowed.command(&command)?;
+                let _lock = self.lock(format!("command {command}")).await;
+                let _folder = match loads {
+                    Some(file) => {
+                        Some(self.lock_dir(&allowed.dir_containing(&file, false)?.path).await)
+                    }
+                    None => None,
+                };
+                if has_hung_up(stream) {
+                    return Err(format!("{command}: the agent that asked is gone"));
+                }
+                let with = RunOptions { input: &input, has_secrets, ..RunOptions::default() };
+                run(&command, listed, with).await?;
+                true
+            }
+            Request::Compare(file) => {
+                let (draft, _lock) = self.draft(&allowed, file).await?;
+                run_draft_step(&draft, FileDraft::differs).await?
+            }
+            Request::Write(file) => self.write(&allowed, file, stream).await?,
+            Request::Follow { section, texts, is_known } => {
+                let Some(follow) = allowed.section(&section).cloned() else {
+                    return Ok(HelperResponse::Off);
+                };
+                let _lock = self.lock(format!("section {section}")).await;
+                let command = follow.command();
+                let applied = spawn_blocking(move || follow.apply(&texts)).await;
+                let changed = applied.map_err(|error| error.to_string())?;
+                let changed = changed.map_err(|error| format!("{section}: {error}"))?;
+                if let Some(command) = command.filter(|_| changed || !is_known) {
+                    run(&format!("of {section}"), &command, RunOptions::default()).await?;
+                }
+                if changed {
+                    info!("applied {section} to this host");
+                }
+                changed
+            }
+            Request::Mounts | Request::Unmount { .. } if allowed.storage.is_none() => {
+                return Ok(HelperResponse::Off);
+            }
+            Request::Mounts => false,
+            Request::Mount { id, storage } => {
+                let Some(mounts) = &allowed.storage else { return Ok(HelperResponse::Off) };
+                let layout = mounts.layout(&id, &storage)?;
+                let _lock = self.lock_storage(&layout.path, stream).await?;
+                set_up(&id, layout, storage.create_base_path).await?;
+                true
+            }
+            Request::Unmount { but } => {
+                let mut outcome = Ok(false);
+                for gone in ManagedMount::list_except(but).await? {
+                    let taking = async {
+                        let _lock = self.lock_storage(&gone.path, stream).await?;
+                        gone.remove().await
+                    };
+                    // A busy mount must not block the others.
+                    outcome = outcome.and(taking.await.map(|()| true));
+                }
+                outcome?
+            }
+            Request::Deploy(cert) => {
+                check_plain(&cert.folder)?;
+                let link = cert.folder.join(deploy::CURRENT);
+                let listed = allowed.dir_containing(&link, true)?.path.clone();
+                let _lock = self.lock_dir(&listed).await;
+                run_blocking_at(&cert.folder.clone(), move || deploy::deploy(&listed, &cert))
+                    .await?
+            }
+            Request::Listen => {
+                let passed = listen::send_fd(stream, allowed.port()?.open()?).await;
+                passed.map_err(|error| format!("the socket cannot be passed: {error}"))?;
+                true
+            }
+            Request::Webroot { root, token, text } => {
+                let listed = allowed.webroot(&root)?.clone();
+                let _lock = self.lock_dir(&listed).await;
+                run_blocking_at(&root, move || webroot::publish(&listed, &token, text)).await?
+            }
+            Request::Dns(change) => {
+                let hook = allowed.hook(&change.hook)?;
+                // Many hooks read and rewrite a whole record or zone, so concurrent calls would
+                // lose a value.
+                let _lock = self.lock(format!("dns {}", change.hook)).await;
+                if change.is_added && has_hung_up(stream) {
+                    return Err(format!("dns.{}: the agent that asked is gone", change.hook));
+                }
+                hook.apply(&change).await?
+            }
+            Request::Power { order, place } => {
+                let site = self.engine(EngineAccess::Power, order.source, place).await?;
+                return Ok(HelperResponse::Taken(guests::power(&site, &order).await));
+            }
+            Request::Guests { .. } => {
+                return Err("a list of guests has more than one answer".to_owned());
+            }
+        };
+        Ok(HelperResponse::Done { changed })
+    }
+
+    /// Returns an engine if the current allowlist permits this access.
+    async fn engine(
+        &self,
+        access: EngineAccess,
+        source: Source,
+        place: Option<PathBuf>,
+    ) -> Result<EngineSite, String> {
+        let file = self.file.clone();
+        let site = spawn_blocking(move || {
+            Allowlist::read(&file)?.engine(access, source, place.as_deref())
+        });
+        site.await.map_err(|error| error.to_string())?
+    }
+
+    /// Writes a file, provided that its check command accepts it. Returns whether the file changed.
+    async fn write(
+        &self,
+        allowed: &Allowlist,
+        file: NewFile,
+        stream: &UnixStream,
+    ) -> Result<bool, String> {
+        let check = file.check.clone();
+        let check = check
+            .as_ref()
+            .map(|name| Ok::<_, String>((name, allowed.command(name)?)))
+            .transpose()?;
+        let has_secrets = file.has_secrets;
+        let (draft, _lock) = self.draft(allowed, file).await?;
+        // A killed process may have left a file in place that was not validated yet.
+        run_draft_step(&draft, FileDraft::restore_previous).await?;
+        if has_hung_up(stream) {
+            return Err(format!("{}: the agent that asked is gone", draft.path().display()));
+        }
+        if !run_draft_step(&draft, FileDraft::differs).await? {
+            return Ok(false);
+        }
+        run_draft_step(&draft, FileDraft::prepare).await?;
+        let with = RunOptions { has_secrets, ..RunOptions::default() };
+        let place = draft.path().display();
+        let refused = |why| format!("{place} stays as it was: {why}");
+        match check {
+            None => run_draft_step(&draft, FileDraft::install).await?,
+            Some((name, command)) if checks_before_install(command) => {
+                match run(name, command, RunOptions { file: Some(&draft.temp_path()), ..with })
+                    .await
+                {
+                    Ok(_) => run_draft_step(&draft, FileDraft::install).await?,
+                    Err(why) => {
+                        run_draft_step(&draft, FileDraft::discard).await?;
+                        return Err(refused(why));
+                    }
+                }
+            }
+            Some((name, command)) => {
+                run_draft_step(&draft, FileDraft::back_up_previous).await?;
+                run_draft_step(&draft, FileDraft::install).await?;
+                if let Err(why) = run(name, command, with).await {
+                    run_draft_step(&draft, FileDraft::restore_previous).await?;
+                    return Err(refused(why));
+                }
+                run_draft_step(&draft, FileDraft::drop_previous).await?;
+            }
+        }
+        info!("wrote {place}");
+        Ok(true)
+    }
+
+    /// Validates a file request and returns its draft, together with the lock on its directory.
+    async fn draft(
+        &self,
+        allowed: &Allowlist,
+        file: NewFile,
+    ) -> Result<(Arc<FileDraft>, ResourceLock), String> {
+        let folder = allowed.dir_containing(&file.path, file.has_secrets)?.path.clone();
+        check_plain(&file.path)?;
+        let forbidden = if file.has_secrets { !0o770 } else { !0o777 };
+        if file.mode & forbidden != 0 {
+            return Err(format!(
+                "{} cannot have the mode {:04o}: setuid, setgid and sticky bits are not allowed, \
+                 and a file with secrets must not be accessible to all users",
+                file.path.display(),
+                file.mode
+            ));
+        }
+        let lock = self.lock_dir(&folder).await;
+        let path = file.path.clone();
+        let draft = spawn_blocking(move || FileDraft::new(&folder, file)).await;
+        let draft = draft.map_err(|error| error.to_string())?;
+        Ok((Arc::new(draft.map_err(|error| format!("{}: {error}", path.display()))?), lock))
+    }
+
+    async fn lock_dir(&self, folder: &Path) -> ResourceLock {
+        self.lock(format!("folder {}", folder.display())).await
+    }
+
+    async fn lock_storage(&self, path: &str, stream: &UnixStream) -> Result<ResourceLock, String> {
+        match timeout(STORAGE_LOCK_TIMEOUT, self.lock(format!("storage {path}"))).await {
+            Ok(_) if has_hung_up(stream) => Err(format!("{path}: the agent that asked is gone")),
+            Ok(lock) => Ok(lock),
+            Err(_) => Err(format!("{path} does not answer")),
+        }
+    }
+
+    /// Acquires the lock with this key.
+    async fn lock(&self, of: String) -> ResourceLock {
+        let lock = self
+            .locks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(of)
+            .or_default()
+            .clone();
+        lock.lock_owned().await
+    }
+}
+
+type ResourceLock = OwnedMutexGuard<()>;
+
+/// Returns whether the agent has disconnected. A restarted agent may then send the same request.
+fn has_hung_up(stream: &UnixStream) -> bool {
+    matches!(stream.try_read(&mut [0]), Ok(0))
+}
+
+/// Rejects a path with characters that are unsafe in a command line or in the log.
+fn check_plain(path: &Path) -> Result<(), String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
+    if !path.to_str().is_some_and(|path| path.chars().all(is_plain)) {
+        let path = path.display();
+        return Err(format!("{path} has other characters than letters, digits and . _ - + @ :"));
+    }
+    Ok(())
+}
+
+/// Returns whether a check command validates the new file before it is installed.
+fn checks_before_install(command: &Command) -> bool {
+    command.run.iter().any(|word| word.contains(exec::FILE_PLACEHOLDER))
+}
+
+/// Runs a step of a draft on a blocking thread.
+async fn run_draft_step<T: Send + 'static>(
+    draft: &Arc<FileDraft>,
+    step: fn(&FileDraft) -> io::Result<T>,
+) -> Result<T, String> {
+    let own = draft.clone();
+    run_blocking_at(draft.path(), move || step(&own)).await
+}
+
+/// Like [`run_draft_step`], for any step. Prefixes errors with the path.
+async fn run_blocking_at<T: Send + 'static>(
+    place: &Path,
+    step: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let done = spawn_blocking(step).await.map_err(|error| error.to_string())?;
+    done.map_err(|error| format!("{}: {error}", place.display()))
+}
+
+/// Reads a request from an authorized caller: root, or the owner of the socket.
+async fn read_request(stream: &mut UnixStream) -> Result<Request, String> {
+    let caller = stream.peer_cred().map_err(|error| error.to_string())?.uid();
+    let own = rustix::process::geteuid().as_raw();
+    let address = stream.local_addr().ok();
+    let socket = address.as_ref().and_then(|address| address.as_pathname()).map(fs::metadata);
+    let agent = socket.and_then(Result::ok).map(|socket| socket.uid());
+    if caller != 0 && caller != own && Some(caller) != agent {
+        return Err(format!("the user {caller} is not the agent's"));
+    }
+    let mut line = Vec::new();
+    let mut reader = BufReader::new(stream).take(REQUEST_BYTES_MAX + 1);
+    match timeout(READ_TIMEOUT, reader.read_until(b'\n', &mut line)).await {
+        Ok(Ok(_)) if line.len() as u64 > REQUEST_BYTES_MAX => {
+            Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"))
+        }
+        Ok(Ok(_)) => serde_json::from_slice(&line)
+            .map_err(|error| format!("the request cannot be parsed: {error}")),
+        Ok(Err(error)) => Err(format!("the request did not arrive: {error}")),
+        Err(_) => Err(format!("the request did not arrive within {} s", READ_TIMEOUT.as_secs())),
+    }
+}

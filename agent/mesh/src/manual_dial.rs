@@ -1,0 +1,57 @@
+//! Dials a member at addresses given by the operator, ignoring the known ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::mesh::DIAL_TIMEOUT;
+use peerage_types::address::Address;
+use peerage_types::id::NodeId;
+
+use super::Mesh;
+use super::paths::candidates::DialCandidate;
+use super::paths::dial::{DialError, DialTiming, STAGGER};
+use super::pool::Pool;
+
+/// Timeout for checking that an existing connection is still alive.
+const LIVENESS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Mesh {
+    /// Ensures a responsive connection to the node, dialling these addresses if necessary. The
+    /// usual key and membership checks apply. Afterwards, the addresses that the node itself
+    /// advertises are used.
+    ///
+    /// # Errors
+    /// [`DialError`]; the known addresses are unchanged.
+    pub async fn connect_at(&self, peer: NodeId, addresses: &[Address]) -> Result<(), DialError> {
+        if peer == self.pool.own {
+            return Err(DialError::Own);
+        }
+        if self.is_responsive(peer, LIVENESS_CHECK_TIMEOUT).await {
+            return Ok(());
+        }
+        let (pool, addresses) = (self.pool.clone(), addresses.to_vec());
+        // Spawned because the hello exchange is not cancel-safe.
+        let met = tokio::spawn(async move { pool.connect_at(peer, &addresses).await });
+        met.await.unwrap_or(Err(DialError::Stopped))
+    }
+}
+
+impl Pool {
+    async fn connect_at(
+        self: Arc<Self>,
+        id: NodeId,
+        addresses: &[Address],
+    ) -> Result<(), DialError> {
+        let ways = DialCandidate::from_addresses(addresses);
+        let pace = DialTiming { timeout: DIAL_TIMEOUT, relay_delay: STAGGER };
+        let connection = self.race(id, &ways, pace).await?;
+        // Any existing connection has just failed to respond, so the new one replaces it.
+        let silent = self.peer(id).map(|peer| peer.name);
+        let greeted = self.exchange_hellos(id, connection, silent).await;
+        if let Err(DialError::Refused(refusal)) = &greeted {
+            self.gate.refused(id, refusal.clone());
+        }
+        self.install(greeted?);
+        Ok(())
+    }
+}

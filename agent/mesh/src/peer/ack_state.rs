@@ -1,0 +1,122 @@
+//! ACK tracking for one connection: the sends, the ACKs, and whether the connection is suspect.
+//! `ack_timeout` monitors this state and decides when it becomes suspect.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use peerage_cluster::mesh::Counts;
+use quinn::Connection;
+use tokio::time::sleep;
+
+/// Interval for polling a suspect connection for new ACKs.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Number of polls that must see a new ACK before a suspect connection counts as recovered.
+const ACKS_TO_RECOVER: u32 = 2;
+
+/// The ACK state of one connection.
+#[derive(Debug)]
+pub(crate) struct AckState {
+    connection: Connection,
+    /// Whether a monitor task is running.
+    monitored: AtomicBool,
+    /// The number of sends on the connection.
+    sends: AtomicU64,
+    suspect: AtomicBool,
+    /// Whether the peer is presumed dead. If so, an ACK timeout closes the connection.
+    abandoned: AtomicBool,
+    /// The ACK count when the connection became suspect.
+    acks_at_suspicion: AtomicU64,
+}
+
+impl AckState {
+    /// Creates the state for a new connection.
+    pub(crate) fn new(connection: &Connection) -> Self {
+        Self {
+            connection: connection.clone(),
+            monitored: AtomicBool::new(false),
+            sends: AtomicU64::new(0),
+            suspect: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
+            acks_at_suspicion: AtomicU64::new(0),
+        }
+    }
+
+    /// Records a send.
+    pub(crate) fn record_send(&self) {
+        self.sends.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn send_count(&self) -> u64 {
+        self.sends.load(Ordering::Acquire)
+    }
+
+    /// Claims the monitor role. Returns `false` if another task has it.
+    pub(crate) fn try_start_monitor(&self) -> bool {
+        !self.monitored.swap(true, Ordering::AcqRel)
+    }
+
+    /// Releases the monitor role.
+    pub(crate) fn stop_monitor(&self) {
+        self.monitored.swap(false, Ordering::AcqRel);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_monitored(&self) -> bool {
+        self.monitored.load(Ordering::Acquire)
+    }
+
+    /// Returns the numbers of sends, ack-eliciting frames and ACKs so far.
+    pub(crate) fn counts(&self) -> Counts {
+        let handed_over = self.send_count();
+        let stats = self.connection.stats();
+        let questions = stats.frame_tx.datagram + stats.frame_tx.stream + stats.frame_tx.ping;
+        Counts { handed_over, questions, answers: stats.frame_rx.acks }
+    }
+
+    /// Returns the number of ACKs received. Other packets from the peer prove nothing about the
+    /// outbound direction.
+    pub(crate) fn ack_count(&self) -> u64 {
+        self.counts().answers
+    }
+
+    /// Whether an ACK timeout has occurred with no ACK since.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.suspect.load(Ordering::Acquire)
+            && self.ack_count() == self.acks_at_suspicion.load(Ordering::Acquire)
+    }
+
+    /// Marks the connection as suspect, given the current ACK count.
+    pub(crate) fn mark_suspect(&self, answers: u64) {
+        self.acks_at_suspicion.store(answers, Ordering::Release);
+        self.suspect.store(true, Ordering::Release);
+    }
+
+    /// Sets whether the peer is presumed dead.
+    pub(crate) fn set_abandoned(&self, dead: bool) {
+        self.abandoned.store(dead, Ordering::Release);
+    }
+
+    /// Whether the peer is presumed dead.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Acquire)
+    }
+
+    /// Waits until ACKs resume (`true`) or the connection closes (`false`). One ACK is not enough:
+    /// a peer that receives nothing retransmits, which can look like an ACK.
+    pub(crate) async fn wait_for_recovery(&self) -> bool {
+        let (mut answers, mut times) = (self.ack_count(), 0);
+        while self.connection.close_reason().is_none() {
+            sleep(POLL_INTERVAL).await;
+            let now = self.ack_count();
+            if now != answers {
+                answers = now;
+                times += 1;
+            }
+            if times == ACKS_TO_RECOVER {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,149 @@
+//! MTU black-hole state of a connection, and the fallback for sending small data.
+//!
+//! While large data is held back, messages are sent one at a time, each on its own stream, so that
+//! QUIC cannot coalesce several retransmissions into one large packet. `stall` does the detection.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerage_cluster::wire::{StreamCode, StreamKind};
+use quinn::{Connection, SendStream};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::wire::frames::kind_byte;
+
+/// Maximum size of a message that does not fill a packet.
+pub(crate) const SMALL_BYTES_MAX: usize = 1000;
+
+/// Maximum size of a message or frame that is still sent while large data is held back. Two of them
+/// together do not fill a packet.
+pub(crate) const FALLBACK_BYTES_MAX: usize = 500;
+
+/// Maximum bytes of small frames queued while large data is held back.
+pub(crate) const FALLBACK_QUEUE_BYTES_MAX: usize = 64 * 1024;
+
+/// The MTU black-hole state of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct BlackHoleState {
+    /// Whether a monitor task is running.
+    monitored: AtomicBool,
+    /// Whether large data is held back.
+    held: watch::Sender<bool>,
+    /// When the black hole began. Set only once it has been reported.
+    reported_since: watch::Sender<Option<Instant>>,
+    /// Serializes sends while large data is held back.
+    turn: Arc<Mutex<()>>,
+    /// Timeout for such a send, in milliseconds.
+    send_timeout_ms: AtomicU64,
+}
+
+impl BlackHoleState {
+    /// Whether large data is held back.
+    pub(crate) fn is_held(&self) -> bool {
+        *self.held.borrow()
+    }
+
+    /// Returns when the black hole began, if it has lasted long enough to be reported.
+    pub(crate) fn stalled_since(&self) -> Option<Instant> {
+        *self.reported_since.borrow()
+    }
+
+    /// Returns once large data is held back.
+    pub(crate) async fn wait_held(&self) {
+        self.wait_for(true).await;
+    }
+
+    /// Returns once large data is not held back.
+    pub(crate) async fn wait_released(&self) {
+        self.wait_for(false).await;
+    }
+
+    /// Takes the lock for a small send, if it is free.
+    pub(crate) fn try_lock_send(&self) -> Option<OwnedMutexGuard<()>> {
+        self.turn.clone().try_lock_owned().ok()
+    }
+
+    /// Waits for the lock for a small send.
+    pub(crate) async fn lock_send(&self) -> OwnedMutexGuard<()> {
+        self.turn.clone().lock_owned().await
+    }
+
+    /// Claims the monitor role. Returns `false` if another task has it.
+    pub(crate) fn try_start_monitor(&self) -> bool {
+        !self.monitored.swap(true, Ordering::AcqRel)
+    }
+
+    /// Releases the monitor role.
+    pub(crate) fn stop_monitor(&self) {
+        self.monitored.store(false, Ordering::Release);
+    }
+
+    /// Holds back large data from now on.
+    pub(crate) fn hold(&self) {
+        self.held.send_replace(true);
+    }
+
+    /// Records that a black hole beginning at `since` has been reported.
+    pub(crate) fn mark_reported(&self, since: Instant) {
+        self.reported_since.send_replace(Some(since));
+    }
+
+    /// Stops holding back large data.
+    pub(crate) fn release(&self) {
+        self.reported_since.send_replace(None);
+        self.held.send_replace(false);
+    }
+
+    /// Sets the timeout for small sends while large data is held back.
+    pub(crate) fn set_send_timeout(&self, send_timeout: Duration) {
+        let ms = u64::try_from(send_timeout.as_millis()).unwrap_or(u64::MAX);
+        self.send_timeout_ms.store(ms, Ordering::Relaxed);
+    }
+
+    async fn wait_for(&self, held: bool) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.held.subscribe().wait_for(|now| *now == held).await;
+    }
+}
+
+/// Resets a stream, discarding its unacknowledged data.
+pub(crate) fn cancel_stream(stream: &mut SendStream) {
+    // This fails only if the stream is already closed.
+    let _ = stream.reset(StreamCode::TooSlow.number().into());
+}
+
+/// Sends a small payload on its own stream while large data is held back, and resets the stream on
+/// timeout. The caller must hold the send lock. Returns whether the payload was acknowledged.
+pub(crate) async fn send_small(
+    connection: &Connection,
+    black_hole: &BlackHoleState,
+    kind: StreamKind,
+    bytes: Bytes,
+) -> bool {
+    let send_timeout = Duration::from_millis(black_hole.send_timeout_ms.load(Ordering::Relaxed));
+    let Ok(Ok(mut stream)) = timeout(send_timeout, connection.open_uni()).await else {
+        return false;
+    };
+    let sent = async {
+        stream.write_all_chunks(&mut [kind_byte(kind), bytes]).await.is_ok()
+            && stream.finish().is_ok()
+            && stream.stopped().await.is_ok()
+    };
+    let arrived = timeout(send_timeout, sent).await.unwrap_or(false);
+    if !arrived {
+        cancel_stream(&mut stream);
+    }
+    arrived
+}
+
+/// Waits until the stream's data is acknowledged. Resets the stream if large data is held back
+/// first.
+pub(crate) async fn wait_acked_or_cancel(mut stream: SendStream, black_hole: &BlackHoleState) {
+    tokio::select! {
+        _ = stream.stopped() => {}
+        () = black_hole.wait_held() => cancel_stream(&mut stream),
+    }
+}

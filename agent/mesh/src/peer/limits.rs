@@ -1,0 +1,52 @@
+//! Per-peer concurrency limits. A peer cannot use another peer's permits, however many connections
+//! it opens.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use peerage_types::id::NodeId;
+use tokio::sync::Semaphore;
+
+/// One semaphore of the same size for each peer.
+#[derive(Debug)]
+pub struct PerPeerLimits {
+    each: usize,
+    /// The semaphores of the peers with work in progress.
+    peers: Mutex<HashMap<NodeId, Weak<Semaphore>>>,
+}
+
+impl PerPeerLimits {
+    /// Creates limits of `each` permits per peer.
+    pub fn new(each: usize) -> Self {
+        Self { each, peers: Mutex::default() }
+    }
+
+    /// Returns a peer's semaphore. It is reused as long as it or any of its permits is held.
+    pub fn for_peer(&self, peer: NodeId) -> Arc<Semaphore> {
+        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(semaphore) = peers.get(&peer).and_then(Weak::upgrade) {
+            return semaphore;
+        }
+        peers.retain(|_, semaphore| semaphore.strong_count() > 0);
+        let semaphore = Arc::new(Semaphore::new(self.each));
+        peers.insert(peer, Arc::downgrade(&semaphore));
+        semaphore
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn permits_are_per_peer() {
+        let limits = PerPeerLimits::new(2);
+        let (one, other) = (NodeId([1; 32]), NodeId([2; 32]));
+        let taken: Vec<_> =
+            (0..2).map(|_| limits.for_peer(one).try_acquire_owned().expect("it is free")).collect();
+        assert!(limits.for_peer(one).try_acquire_owned().is_err());
+        assert!(limits.for_peer(other).try_acquire_owned().is_ok());
+        drop(taken);
+        assert_eq!(limits.for_peer(one).available_permits(), 2);
+    }
+}

@@ -1,0 +1,70 @@
+//! Monitors a connection for ACKs from each send until it is acknowledged, so an idle connection
+//! costs nothing. The policy is [`AckCheck`].
+
+use std::sync::Arc;
+
+use peerage_cluster::mesh::{AckCheck, AckOutcome};
+use peerage_cluster::wire::CloseCode;
+use tokio::time::sleep;
+
+use super::Pool;
+use crate::peer::Peer;
+
+impl Pool {
+    /// Records a send and makes sure that a task monitors for its ACK.
+    pub(crate) fn expect_ack(self: &Arc<Self>, peer: &Arc<Peer>) {
+        peer.ack_state.record_send();
+        if peer.ack_state.try_start_monitor() {
+            tokio::spawn(monitor_acks(self.clone(), peer.clone()));
+        }
+    }
+}
+
+/// Runs until all sent data is acknowledged, or marks the connection as suspect on timeout.
+async fn monitor_acks(pool: Arc<Pool>, peer: Arc<Peer>) {
+    let watch = &peer.ack_state;
+    loop {
+        let seen = match wait_until_acked(&pool, &peer).await {
+            Some(seen) => seen,
+            None => return,
+        };
+        watch.stop_monitor();
+        // A send just before the monitor role was released has no monitor yet, so continue.
+        if watch.send_count() == seen || !watch.try_start_monitor() {
+            return;
+        }
+    }
+}
+
+/// Waits until all sent data is acknowledged, or QUIC has sent no ack-eliciting frame for a while.
+/// Returns the send count at that point, or `None` if the connection became suspect or closed.
+async fn wait_until_acked(pool: &Arc<Pool>, peer: &Arc<Peer>) -> Option<u64> {
+    let watch = &peer.ack_state;
+    let mut look = AckCheck::new(watch.counts(), pool.now());
+    let counts = loop {
+        let ack_timeout = pool.ack_timeout_for(peer.connection.rtt());
+        tokio::select! {
+            () = sleep(AckCheck::step(ack_timeout)) => {}
+            _ = peer.connection.closed() => return None,
+        }
+        pool.ensure_black_hole_monitor(peer);
+        let counts = watch.counts();
+        match look.after_step(counts, ack_timeout, pool.now()) {
+            AckOutcome::Answer => pool.lock_ack_timeout().narrow(),
+            AckOutcome::Open => {}
+            AckOutcome::Done => return Some(counts.handed_over),
+            AckOutcome::Silent => break counts,
+        }
+    };
+    watch.mark_suspect(counts.answers);
+    if watch.is_abandoned() {
+        peer.close(CloseCode::Done, "no answer");
+        return None;
+    }
+    // The next send starts a new monitor.
+    watch.stop_monitor();
+    pool.counters.doubts.add(1);
+    tracing::debug!(peer = %peer.id.short(), path = %peer.path(), "ACK timeout");
+    pool.check_path(peer.id);
+    None
+}

@@ -1,0 +1,235 @@
+//! The path manager: fails a connection over from an unresponsive path, and upgrades it to the best
+//! working path.
+//!
+//! To change paths, this node opens a new connection whose hello names the connection that it
+//! replaces. The old one stays open until the new one is established. There is one task per peer
+//! that needs it, and none for a responsive peer on its best path.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::mesh::{Attempts, Path, PathAction, UPGRADE_DELAY_MAX};
+use peerage_cluster::wire::CloseCode;
+use peerage_types::address::Address;
+use peerage_types::id::NodeId;
+use quinn::Connection;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::{FAILOVERS_MAX, Pool, PoolState, UPGRADES_MAX};
+use crate::paths::candidates::DialCandidate;
+use crate::paths::dial::{DialError, DialTiming};
+use crate::peer::Peer;
+
+/// Timeout for one failover attempt. The goal is a replacement connection within two seconds of the
+/// first lost packet.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Timing for path upgrade dials. No traffic waits for them.
+const UPGRADE_TIMING: DialTiming =
+    DialTiming { timeout: Duration::from_secs(3), relay_delay: Duration::ZERO };
+
+impl Pool {
+    /// Wakes the peer's path manager task, or starts it if the path needs attention.
+    pub(crate) fn check_path(self: &Arc<Self>, id: NodeId) {
+        self.check_path_locked(&mut self.write(), id);
+    }
+
+    pub(crate) fn check_path_locked(self: &Arc<Self>, table: &mut PoolState, id: NodeId) {
+        let Some(peer) = table.peers.get(&id).filter(|_| !table.stopped) else { return };
+        match table.path_managers.get(&id) {
+            Some(wake) => wake.notify_one(),
+            None if self.path_action(table, peer) == PathAction::Nothing => {}
+            None => {
+                let wake = Arc::new(Notify::new());
+                table.path_managers.insert(id, wake.clone());
+                tokio::spawn(manage_path(self.clone(), id, wake));
+            }
+        }
+    }
+
+    /// Re-evaluates all paths, because member addresses may have changed.
+    pub(crate) fn review_paths(self: &Arc<Self>) {
+        for peer in self.peers() {
+            self.check_path(peer.id);
+        }
+    }
+
+    /// Records that member `through` reached a peer that did not respond to this node.
+    pub(crate) fn suggest_relay(self: &Arc<Self>, id: NodeId, through: NodeId) {
+        match self.peer(id) {
+            Some(peer) => self.expect_ack(&peer),
+            None => self.dial_in_background(id),
+        }
+        self.write().routes.set_relay_hint(id, through);
+        self.relays_due.notify_waiters();
+    }
+
+    /// Handles a relay's report that it cannot reach the peer. A connection through that relay
+    /// becomes suspect immediately.
+    pub(crate) fn on_relay_refused(self: &Arc<Self>, id: NodeId, through: NodeId) {
+        self.relays.refuse(id, through);
+        let peer = self.peer(id);
+        if let Some(peer) = peer.filter(|peer| peer.path() == Path::Through(through)) {
+            peer.ack_state.mark_suspect(peer.ack_state.ack_count());
+            self.check_path(id);
+        }
+    }
+
+    /// Clears the backoff of a node that is known to be back.
+    pub(crate) fn reset_backoff(&self, id: NodeId) {
+        let mut table = self.write();
+        table.routes.reset_backoff(id);
+        if let Some(peer) = table.peers.get(&id) {
+            peer.ack_state.set_abandoned(false);
+        }
+    }
+
+    /// Marks the peer as presumed dead. Its connection is closed as soon as it is suspect, so that
+    /// the next send dials again.
+    pub(crate) fn abandon(&self, id: NodeId) {
+        let Some(peer) = self.peer(id) else { return };
+        peer.ack_state.set_abandoned(true);
+        if peer.is_suspect() {
+            peer.close(CloseCode::Done, "no answer");
+        }
+    }
+
+    fn path_action(&self, table: &PoolState, peer: &Peer) -> PathAction {
+        let known = |addresses: &[Address]| self.dialler.names.resolve_cached(addresses);
+        table.routes.path_action(peer.id, peer.condition(), self.addresses.of(peer.id), known)
+    }
+
+    /// Returns the peer, the action that its path needs, and the number of consecutive path
+    /// failures. If no action is needed, deregisters the path manager task and returns `None`.
+    fn next_path_action(&self, id: NodeId) -> Option<(Arc<Peer>, PathAction, u32)> {
+        let mut table = self.write();
+        let peer = table.peers.get(&id).filter(|_| !table.stopped);
+        match peer.map(|peer| (peer, self.path_action(&table, peer))) {
+            None | Some((_, PathAction::Nothing)) => {
+                table.path_managers.remove(&id);
+                None
+            }
+            Some((peer, want)) => Some((peer.clone(), want, table.routes.flap_count(id))),
+        }
+    }
+
+    /// Exchanges hellos on a new connection and replaces the old one with it. Returns whether that
+    /// succeeded.
+    async fn replace(
+        self: &Arc<Self>,
+        old: &Arc<Peer>,
+        reached: Result<Connection, DialError>,
+    ) -> bool {
+        let greeted = match reached {
+            Ok(connection) => self.exchange_hellos(old.id, connection, Some(old.name)).await,
+            Err(error) => Err(error),
+        };
+        match greeted {
+            Ok(new) => {
+                if old.is_suspect() && new.path() == old.path() {
+                    // The same path works, so the ACK timeout was a false alarm.
+                    self.lock_ack_timeout().widen();
+                }
+                self.install(new);
+                true
+            }
+            Err(error) => {
+                self.counters.dials_failed.add(1);
+                tracing::debug!(peer = %old.id.short(), %error, "no other path");
+                false
+            }
+        }
+    }
+
+    /// Looks for another path to an unresponsive peer. Returns whether the peer is reachable again,
+    /// on a new path or the old one.
+    async fn fail_over(self: &Arc<Self>, old: &Arc<Peer>, not_through: Option<NodeId>) -> bool {
+        let other_path = async {
+            let mut turn = self.acquire_dial_permit(&self.failovers, FAILOVERS_MAX).await;
+            let pace = DialTiming { timeout: FAILOVER_TIMEOUT, relay_delay: self.relay_delay() };
+            let candidates = self.failover_candidates(old, not_through);
+            turn.run(self.race(old.id, &candidates, pace)).await
+        };
+        let reached = tokio::select! {
+            reached = other_path => reached,
+            answers = old.ack_state.wait_for_recovery() => {
+                if answers {
+                    self.lock_ack_timeout().widen();
+                }
+                return answers;
+            }
+        };
+        self.replace(old, reached).await
+    }
+
+    /// Returns all candidates for a peer except the current path.
+    fn candidates_except_current(&self, peer: &Peer) -> Vec<DialCandidate> {
+        let path = peer.path();
+        let candidates = self.failover_candidates(peer, path.relay());
+        candidates.into_iter().filter(|way| way.path() != Some(path)).collect()
+    }
+
+    fn failover_candidates(&self, old: &Peer, not_through: Option<NodeId>) -> Vec<DialCandidate> {
+        let addresses = self.known_addresses(old.id).into_iter().map(DialCandidate::from);
+        let relays = self.relay_candidates(old.id, not_through);
+        // For a relayed peer, the direct paths are already being retried without success, so try
+        // other relays first.
+        match not_through {
+            Some(_) => relays.into_iter().chain(addresses).collect(),
+            None => addresses.chain(relays).collect(),
+        }
+    }
+}
+
+/// Manages a peer's path until no action is needed.
+async fn manage_path(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
+    let mut attempts = Attempts::default();
+    while let Some((peer, want, falls)) = pool.next_path_action(id) {
+        match want {
+            PathAction::Nothing => return,
+            PathAction::Rescue { not_through } => {
+                let is_reached = pool.fail_over(&peer, not_through).await;
+                let Some(wait) = attempts.after_failover(is_reached, rand::random()) else {
+                    continue;
+                };
+                tokio::select! {
+                    _ = peer.connection.closed() => {}
+                    () = sleep(wait) => {}
+                }
+            }
+            PathAction::Wider | PathAction::Better { .. } => {
+                let (candidates, wait_max) = match want {
+                    PathAction::Better { addresses, wait_max } => {
+                        (DialCandidate::from_addresses(&addresses), wait_max)
+                    }
+                    _ => (pool.candidates_except_current(&peer), UPGRADE_DELAY_MAX),
+                };
+                let wait = attempts.upgrade_delay(wait_max, falls, rand::random());
+                tokio::select! {
+                    () = wake.notified() => continue,
+                    () = sleep(wait) => {}
+                }
+                let better_path = async {
+                    let mut turn = pool.acquire_dial_permit(&pool.upgrades, UPGRADES_MAX).await;
+                    turn.run(pool.race(id, &candidates, UPGRADE_TIMING)).await
+                };
+                let reached = tokio::select! {
+                    reached = better_path => reached,
+                    () = wait_until_suspect(&peer, &wake) => continue,
+                };
+                attempts.after_upgrade(pool.replace(&peer, reached).await);
+            }
+        }
+    }
+}
+
+/// Waits until the connection becomes suspect.
+async fn wait_until_suspect(peer: &Peer, wake: &Notify) {
+    loop {
+        wake.notified().await;
+        if peer.is_suspect() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Pending dials, with their waiters and buffered outgoing data.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use peerage_cluster::wire::StreamKind;
+use tokio::sync::oneshot;
+
+use crate::paths::dial::DialError;
+use crate::peer::Peer;
+use crate::peer::outbox::OUTBOX_BYTES_MAX;
+use crate::peer::stats::Counters;
+use crate::wire::frames::PREFIX_BYTES;
+
+/// Maximum number of datagrams and messages buffered during a dial; the oldest is dropped first.
+/// Frames are limited by [`OUTBOX_BYTES_MAX`] instead, because a gap in them requires a repair.
+const WAITING_MAX: usize = 16;
+
+/// Data to send to a peer.
+pub(crate) enum Outgoing {
+    Datagram(Bytes),
+    Message(StreamKind, Bytes),
+    Frame(Bytes),
+}
+
+type Waiter = oneshot::Sender<Result<Arc<Peer>, DialError>>;
+
+/// A dial in progress, with its waiters and buffered data.
+#[derive(Default)]
+pub(crate) struct PendingDial {
+    /// Identity token that distinguishes this dial from a later one to the same node.
+    pub(crate) mark: Arc<()>,
+    pub(crate) waiters: Vec<Waiter>,
+    /// Whether this dial is only for relaying other nodes' packets.
+    pub(crate) is_for_relaying: bool,
+    short: VecDeque<Outgoing>,
+    frames: Vec<Bytes>,
+    frames_bytes: usize,
+}
+
+impl Outgoing {
+    pub(crate) fn send_to(self, peer: &Peer) -> bool {
+        match self {
+            Self::Datagram(bytes) => peer.send_datagram(bytes),
+            Self::Message(kind, bytes) => peer.send_message(kind, bytes),
+            Self::Frame(bytes) => return peer.push(bytes),
+        }
+        true
+    }
+
+    /// Returns the length and the limit if the payload is oversized. The peer would stop the stream
+    /// of such a message, and close the connection for such a frame.
+    pub(crate) fn excess(&self) -> Option<(usize, usize)> {
+        let (found, bound) = match self {
+            // QUIC enforces the datagram limit, which depends on the path.
+            Self::Datagram(_) => return None,
+            Self::Message(kind, bytes) => (bytes.len(), kind.frame_bytes_max()),
+            Self::Frame(bytes) => (bytes.len(), StreamKind::Push.frame_bytes_max()),
+        };
+        (found > bound).then_some((found, bound))
+    }
+
+    pub(crate) fn drop_counted(self, counters: &Counters) {
+        match self {
+            Self::Datagram(_) => counters.datagrams_dropped.add(1),
+            Self::Message(..) => counters.messages_dropped.add(1),
+            Self::Frame(_) => counters.frames_dropped.add(1),
+        }
+    }
+}
+
+impl PendingDial {
+    pub(crate) fn queue(&mut self, outgoing: Outgoing, counters: &Counters) -> bool {
+        if let Outgoing::Frame(frame) = outgoing {
+            let size = PREFIX_BYTES + frame.len();
+            if self.frames_bytes + size > OUTBOX_BYTES_MAX {
+                counters.frames_dropped.add(1);
+                return false;
+            }
+            self.frames_bytes += size;
+            self.frames.push(frame);
+            return true;
+        }
+        if self.short.len() >= WAITING_MAX
+            && let Some(oldest) = self.short.pop_front()
+        {
+            oldest.drop_counted(counters);
+        }
+        self.short.push_back(outgoing);
+        true
+    }
+
+    pub(crate) fn deliver(self, peer: &Arc<Peer>) {
+        for frame in self.frames {
+            peer.push(frame);
+        }
+        for outgoing in self.short {
+            outgoing.send_to(peer);
+        }
+        for waiter in self.waiters {
+            // The caller may have stopped waiting.
+            let _ = waiter.send(Ok(peer.clone()));
+        }
+    }
+
+    pub(crate) fn fail(self, error: &DialError, counters: &Counters) {
+        counters.frames_dropped.add(self.frames.len() as u64);
+        for outgoing in self.short {
+            outgoing.drop_counted(counters);
+        }
+        for waiter in self.waiters {
+            let _ = waiter.send(Err(error.clone()));
+        }
+    }
+}

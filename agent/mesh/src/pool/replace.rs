@@ -1,0 +1,138 @@
+//! Chooses between duplicate connections to a node and retires the others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::mesh::{ExistingConnection, Precedence};
+use peerage_cluster::wire::CloseCode;
+use peerage_types::address::Address;
+use quinn::ConnectionError;
+use tokio::time::{Instant, sleep};
+
+use super::Pool;
+use crate::peer::Peer;
+use crate::peer::router::deliver;
+use crate::peer::stats::{DisconnectReason, Event};
+
+/// A superseded connection is closed after being idle for this long, so that in-flight data can
+/// arrive, but after [`RETIREMENT_MAX`] at the latest.
+const RETIREMENT: Duration = Duration::from_secs(1);
+const RETIREMENT_MAX: Duration = Duration::from_secs(15);
+
+impl Pool {
+    /// Adds a connection that has completed the hello. If there already is one, decides which stays
+    /// active.
+    pub(crate) fn install(self: &Arc<Self>, new: Peer) {
+        let new = Arc::new(new);
+        let mut table = self.write();
+        if table.stopped {
+            return new.close(CloseCode::Shutdown, "the agent stops");
+        }
+        self.counters.connections.add(1);
+        let old = table.peers.get(&new.id).cloned();
+        let present = old.as_ref().map(|old| ExistingConnection {
+            standing: old.precedence_info(self.own),
+            age: old.since.elapsed(),
+            is_doubted: old.is_suspect(),
+        });
+        let precedence = table.routes.install(new.id, new.precedence_info(self.own), present);
+        let is_new = precedence.is_none_or(Precedence::new_wins);
+        let current = old.clone().filter(|_| !is_new).unwrap_or_else(|| new.clone());
+        table.peers.insert(new.id, current.clone());
+        if precedence != Some(Precedence::Stale) {
+            let known = |addresses: &[Address]| self.dialler.names.resolve_cached(addresses);
+            let roster = self.addresses.of(new.id);
+            table.routes.record_hello(new.id, &new.hello.addresses, roster, new.condition(), known);
+        }
+        table.errors.remove(&new.id);
+        let (dial, path) = (table.dials.remove(&new.id), new.path());
+
+        let (peer, hello) = (new.id, new.hello.clone());
+        match (precedence, old) {
+            (None, _) | (_, None) => {
+                // There may be no subscribers.
+                let _ = self.events.send(Event::Connected { peer, hello });
+            }
+            (Some(Precedence::Restart), Some(old)) => {
+                old.close(CloseCode::Replaced, "the peer restarted");
+                let reason = DisconnectReason::Reset;
+                let _ = self.events.send(Event::Disconnected { peer, reason });
+                let _ = self.events.send(Event::Connected { peer, hello });
+            }
+            (Some(Precedence::Better), Some(old)) => {
+                let (from, lossy) = (old.path(), old.is_suspect() || old.black_hole.is_held());
+                if lossy || from != path {
+                    let _ = self.events.send(Event::Moved { peer, from, to: path, lossy });
+                }
+                self.retire(old);
+            }
+            (Some(Precedence::Worse), Some(_)) => self.retire(new.clone()),
+            (Some(Precedence::Stale), Some(_)) => {
+                new.close(CloseCode::Replaced, "of an earlier start of this node");
+            }
+        }
+        if let Some(dial) = dial {
+            dial.deliver(&current);
+            self.expect_ack(&current);
+        }
+        if is_new {
+            self.check_path_locked(&mut table, peer);
+        }
+        drop(table);
+        tracing::debug!(
+            peer = %peer.short(), dialled = new.dialled, boot = new.hello.boot, %path, ?precedence,
+            "connected"
+        );
+        let pool = self.clone();
+        tokio::spawn(async move {
+            let (router, counters) = (pool.router.clone(), pool.counters.clone());
+            let error = deliver(new.connection.clone(), new.id, router, counters).await;
+            pool.on_connection_lost(&new, &error);
+        });
+    }
+
+    /// Closes a superseded connection once it has drained, or once the active connection is lost
+    /// too.
+    fn retire(self: &Arc<Self>, peer: Arc<Peer>) {
+        self.counters.duplicates.add(1);
+        let pool = self.clone();
+        tokio::spawn(async move {
+            let until = Instant::now() + RETIREMENT_MAX;
+            loop {
+                let received = || peer.connection.stats().udp_rx.datagrams;
+                let before = received();
+                sleep(RETIREMENT).await;
+                let is_done = received() == before && peer.outbox_bytes() == 0;
+                if is_done
+                    || peer.is_suspect()
+                    || Instant::now() > until
+                    || pool.peer(peer.id).is_none()
+                {
+                    break;
+                }
+            }
+            peer.close(CloseCode::Duplicate, "the two nodes have another connection");
+        });
+    }
+
+    fn on_connection_lost(self: &Arc<Self>, peer: &Arc<Peer>, error: &ConnectionError) {
+        let stats = peer.connection.stats();
+        self.counters.bytes_in.add(stats.udp_rx.bytes);
+        self.counters.bytes_out.add(stats.udp_tx.bytes);
+        let reason = peer.reason(error);
+        let mut table = self.write();
+        let counted = table.peers.get(&peer.id).is_some_and(|current| Arc::ptr_eq(current, peer));
+        if !counted {
+            return;
+        }
+        table.peers.remove(&peer.id);
+        tracing::debug!(peer = %peer.id.short(), %reason, "disconnected");
+        let restarted = reason == DisconnectReason::Reset;
+        let _ = self.events.send(Event::Disconnected { peer: peer.id, reason });
+        if restarted {
+            // A stateless reset means that the agent is up again, so dial it immediately. If that
+            // fails, it is dialled later on demand.
+            let _ = self.ensure_dial(&mut table, peer.id, true);
+        }
+    }
+}

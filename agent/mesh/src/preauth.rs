@@ -1,0 +1,338 @@
+//! Limits concurrent unauthenticated connections, like sshd's `MaxStartups`. The policy is in
+//! `peerage_cluster::preauth`.
+//!
+//! Until a caller authenticates with a hello or an invitation, it may be evicted from its slot in
+//! favour of another caller.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerage_cluster::preauth::{HandshakeLimiter, PreauthPool, PreauthSlots, Source};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// Number of slots for handshakes and hellos in progress.
+const UNPROVEN_MAX: usize = 256;
+
+/// Number of occupied slots from which callers must first validate their address (QUIC Retry).
+const RETRY_THRESHOLD: usize = 64;
+
+/// Number of slots for join connections that have not yet presented a valid invitation.
+pub(super) const UNVERIFIED_JOINS_MAX: usize = 192;
+
+/// Number of slots for joiners with a valid invitation. At most [`SERVED_MAX`] of them are served
+/// concurrently, since each is sent the whole replica.
+const JOINS_MAX: usize = 128;
+const SERVED_MAX: usize = 16;
+
+/// Maximum time that a joiner waits to be served. The joiner has its own timeout and retries after
+/// a refusal.
+const JOIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Tracks and limits unauthenticated connections.
+#[derive(Debug)]
+pub(super) struct PreauthLimiter {
+    start: Instant,
+    handshakes: Arc<Mutex<HandshakeLimiter>>,
+    unproven: Arc<SlotPool>,
+    /// Slots reserved for callers from member addresses.
+    member_slots: Arc<SlotPool>,
+    unverified_joins: Arc<SlotPool>,
+    joins: Arc<JoinPermits>,
+}
+
+/// Queue slots and service permits for joiners with a valid invitation.
+#[derive(Debug)]
+struct JoinPermits {
+    slots: Arc<Semaphore>,
+    turns: Arc<Semaphore>,
+}
+
+impl PreauthLimiter {
+    pub(super) fn new() -> Self {
+        Self {
+            start: Instant::now(),
+            handshakes: Arc::new(Mutex::new(HandshakeLimiter::new(Duration::ZERO))),
+            unproven: SlotPool::new(UNPROVEN_MAX),
+            member_slots: SlotPool::new(UNPROVEN_MAX),
+            unverified_joins: SlotPool::new(UNVERIFIED_JOINS_MAX),
+            joins: Arc::new(JoinPermits {
+                slots: Arc::new(Semaphore::new(JOINS_MAX)),
+                turns: Arc::new(Semaphore::new(SERVED_MAX)),
+            }),
+        }
+    }
+
+    /// Admits one more handshake. Returns `None` if a limit is reached.
+    pub(super) fn enter(
+        &self,
+        address: IpAddr,
+        is_members: impl Fn() -> bool,
+    ) -> Option<(PreauthPermit, Arc<PreauthGuard>)> {
+        let source = Source::from(address);
+        let among = lock(&self.handshakes).begin(source, &is_members, self.start.elapsed())?;
+        let open =
+            PreauthGuard { handshakes: self.handshakes.clone(), source, among: Some(among).into() };
+        // During a flood the shared slots are evicted quickly, so a caller from a member's address
+        // tries the reserved slots first.
+        let alone = if is_members() { self.member_slots.take(source) } else { None };
+        let place = alone.or_else(|| self.unproven.take(source))?;
+        Some((place, Arc::new(open)))
+    }
+
+    /// Whether a caller from this address must first validate it with a QUIC Retry.
+    pub(super) fn is_crowded(&self, address: IpAddr) -> bool {
+        let taken = |waiting: &SlotPool| waiting.lock().slots.taken();
+        taken(&self.unproven) + taken(&self.member_slots) >= RETRY_THRESHOLD
+            || lock(&self.handshakes).needs_address_validation(address.into())
+    }
+
+    /// Takes a slot for a join connection. Returns `None` if there are too many.
+    pub(super) fn enter_to_join(
+        &self,
+        address: IpAddr,
+        open: Arc<PreauthGuard>,
+    ) -> Option<PendingJoin> {
+        let place = self.unverified_joins.take(Source::from(address))?;
+        Some(PendingJoin { place, joins: self.joins.clone(), open })
+    }
+}
+
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Counts an unauthenticated connection as open until the caller authenticates, or until QUIC frees
+/// the connection and drops this guard with its config.
+#[derive(Debug)]
+pub(super) struct PreauthGuard {
+    handshakes: Arc<Mutex<HandshakeLimiter>>,
+    source: Source,
+    among: Mutex<Option<PreauthPool>>,
+}
+
+impl PreauthGuard {
+    /// Stops counting the connection, because the caller has authenticated.
+    pub(super) fn mark_authenticated(&self) {
+        if let Some(among) = lock(&self.among).take() {
+            lock(&self.handshakes).end(self.source, among);
+        }
+    }
+}
+
+impl Drop for PreauthGuard {
+    fn drop(&mut self) {
+        self.mark_authenticated();
+    }
+}
+
+/// A pool of slots. Each occupant has a token that is cancelled on eviction.
+#[derive(Debug)]
+struct SlotPool(Mutex<SlotPoolState>);
+
+#[derive(Debug)]
+struct SlotPoolState {
+    slots: PreauthSlots,
+    cancel_tokens: HashMap<u64, CancellationToken>,
+}
+
+impl SlotPool {
+    fn new(most: usize) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(SlotPoolState {
+            slots: PreauthSlots::new(most),
+            cancel_tokens: HashMap::new(),
+        })))
+    }
+
+    fn take(self: &Arc<Self>, source: Source) -> Option<PreauthPermit> {
+        let mut seats = self.lock();
+        let taken = seats.slots.take(source)?;
+        if let Some(end) = taken.instead_of.and_then(|place| seats.cancel_tokens.remove(&place)) {
+            end.cancel();
+        }
+        let given_up = CancellationToken::new();
+        seats.cancel_tokens.insert(taken.place, given_up.clone());
+        Some(PreauthPermit { pool: self.clone(), slot: taken.place, evicted: given_up })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SlotPoolState> {
+        lock(&self.0)
+    }
+}
+
+/// The slot of an unauthenticated caller. Released on drop.
+#[derive(Debug)]
+pub(super) struct PreauthPermit {
+    pool: Arc<SlotPool>,
+    slot: u64,
+    evicted: CancellationToken,
+}
+
+impl PreauthPermit {
+    /// Runs `step` while holding the slot. Returns `None` if the caller is evicted first.
+    pub(super) async fn run_until_evicted<T>(&self, step: impl Future<Output = T>) -> Option<T> {
+        self.evicted.run_until_cancelled(step).await
+    }
+}
+
+impl Drop for PreauthPermit {
+    fn drop(&mut self) {
+        let mut seats = self.pool.lock();
+        seats.slots.leave(self.slot);
+        seats.cancel_tokens.remove(&self.slot);
+    }
+}
+
+/// The slot of a joiner that has not yet presented a valid invitation. [`PendingJoin::into_turn`]
+/// exchanges it for a slot that cannot be evicted.
+#[derive(Debug)]
+pub struct PendingJoin {
+    place: PreauthPermit,
+    joins: Arc<JoinPermits>,
+    open: Arc<PreauthGuard>,
+}
+
+/// The permit to serve an authenticated joiner. Released on drop.
+#[derive(Debug)]
+pub struct JoinTurn {
+    _place: OwnedSemaphorePermit,
+    _turn: OwnedSemaphorePermit,
+}
+
+impl PendingJoin {
+    /// Returns a token that is cancelled if the joiner is evicted before its invitation is
+    /// verified.
+    pub(super) fn eviction_token(&self) -> CancellationToken {
+        self.place.evicted.clone()
+    }
+
+    /// Moves a joiner with a valid invitation to a reserved slot and waits for its turn. Returns
+    /// `None` if all such slots are taken or the wait times out.
+    pub async fn into_turn(self) -> Option<JoinTurn> {
+        let Self { place, joins, open } = self;
+        open.mark_authenticated();
+        let held = joins.slots.clone().try_acquire_owned().ok()?;
+        drop(place);
+        let turn =
+            timeout(JOIN_QUEUE_TIMEOUT, joins.turns.clone().acquire_owned()).await.ok()?.ok()?;
+        Some(JoinTurn { _place: held, _turn: turn })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_cluster::preauth::OPEN_CROWDED;
+
+    use super::*;
+
+    fn address(n: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, n])
+    }
+
+    /// One or two addresses must not be able to lock everybody else out by taking all slots.
+    #[tokio::test]
+    async fn source_holding_all_slots_is_evicted_for_another() {
+        let limiter = PreauthLimiter::new();
+        let enter = |n| limiter.enter(address(n), || false).map(|(place, _)| place);
+        let mut inside: Vec<_> = (0..UNPROVEN_MAX).map(|_| enter(1).unwrap()).collect();
+        assert!(enter(1).is_none());
+        let other = enter(2).unwrap();
+        let oldest = inside.remove(0);
+        assert!(
+            oldest.run_until_evicted(std::future::pending::<()>()).await.is_none(),
+            "it is evicted"
+        );
+        drop(oldest);
+        assert_eq!(limiter.unproven.lock().slots.taken(), UNPROVEN_MAX);
+        assert!(other.run_until_evicted(async {}).await.is_some());
+        assert!(limiter.is_crowded(address(3)));
+        drop((inside, other));
+        assert_eq!(limiter.unproven.lock().slots.taken(), 0);
+        assert!(limiter.unproven.lock().cancel_tokens.is_empty());
+    }
+
+    /// Closed connections use memory until QUIC frees them. Not counting them let an agent grow by
+    /// 58 MB.
+    #[tokio::test]
+    async fn connection_counts_until_authenticated_or_freed() {
+        let limiter = PreauthLimiter::new();
+        let enter = || limiter.enter(address(1), || false).map(|(_, open)| open);
+        let mut open: Vec<_> = (0..OPEN_CROWDED).map(|_| enter().unwrap()).collect();
+        assert!(enter().is_none(), "their places are given up, and their connections are there");
+        open[0].mark_authenticated();
+        let in_quic = open[1].clone();
+        open.drain(..2);
+        let one_more = enter();
+        assert!(one_more.is_some() && enter().is_none(), "one is proven, one is in QUIC");
+        drop(in_quic);
+        assert!(enter().is_some());
+    }
+
+    /// An IPv6 /56 contains as many /64 networks as there are slots.
+    #[tokio::test]
+    async fn flood_from_many_sources_does_not_lock_others_out() {
+        let limiter = PreauthLimiter::new();
+        let enter = |n: usize, is_member| {
+            let address = IpAddr::from([10, 1, (n / 256) as u8, (n % 256) as u8]);
+            limiter.enter(address, || is_member).map(|(place, _)| place)
+        };
+        let unauthenticated: Vec<_> = (0..UNPROVEN_MAX).map(|n| enter(n, false).unwrap()).collect();
+        assert!(enter(0, false).is_none(), "it has as many as anybody");
+        assert!(enter(1, true).is_some(), "there are places for where members are reached");
+        let newcomer = enter(300, false).unwrap();
+        assert!(
+            unauthenticated[0].run_until_evicted(std::future::pending::<()>()).await.is_none(),
+            "it is evicted"
+        );
+        drop((unauthenticated, newcomer));
+        assert_eq!(limiter.unproven.lock().slots.taken(), 0);
+    }
+
+    /// At 500 handshakes per second every shared slot is evicted within half a second, so members
+    /// need reserved slots.
+    #[tokio::test]
+    async fn flood_does_not_evict_members() {
+        let limiter = PreauthLimiter::new();
+        let enter = |n: usize, is_member| {
+            let address = IpAddr::from([10, 1, (n / 256) as u8, (n % 256) as u8]);
+            limiter.enter(address, || is_member).map(|(place, _)| place)
+        };
+        let mut unauthenticated: Vec<_> = (0..UNPROVEN_MAX / 2).map(|n| enter(n, false)).collect();
+        let early = enter(2_000, true).unwrap();
+        unauthenticated.extend((UNPROVEN_MAX / 2..UNPROVEN_MAX).map(|n| enter(n, false)));
+        let late = enter(2_001, true).unwrap();
+        unauthenticated.extend((UNPROVEN_MAX..3 * UNPROVEN_MAX).map(|n| enter(n, false)));
+        assert!(unauthenticated.iter().all(Option::is_some), "each source is new");
+        assert!(
+            early.run_until_evicted(async {}).await.is_some()
+                && late.run_until_evicted(async {}).await.is_some()
+        );
+        drop((early, late));
+        assert_eq!(limiter.member_slots.lock().slots.taken(), 0);
+    }
+
+    #[tokio::test]
+    async fn verified_joiner_frees_its_unverified_slot() {
+        let limiter = PreauthLimiter::new();
+        let silent = |n| {
+            let (_, open) = limiter.enter(address(n), || false)?;
+            limiter.enter_to_join(address(n), open)
+        };
+        let waiting: Vec<_> =
+            (0..JOINS_MAX).map(|_| tokio::spawn(silent(1).unwrap().into_turn())).collect();
+        while limiter.joins.slots.available_permits() > 0 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(limiter.unverified_joins.lock().slots.taken(), 0);
+        assert_eq!(limiter.joins.turns.available_permits(), 0);
+        assert!(silent(2).unwrap().into_turn().await.is_none());
+        // The queued joiners are served one after another.
+        for one in waiting {
+            assert!(one.await.unwrap().is_some());
+        }
+        assert!(silent(2).unwrap().into_turn().await.is_some());
+    }
+}

@@ -1,0 +1,300 @@
+//! Relaying between two nodes that cannot reach each other directly.
+
+use std::time::Duration;
+
+use super::paths::{assert_frames_pass, path};
+use super::*;
+use crate::wire::endpoint::endpoint;
+
+/// The design target is two seconds; the rest is slack for a loaded test machine.
+const MOVED_WITHIN: Duration = Duration::from_secs(6);
+
+#[tokio::test]
+async fn partitioned_pair_uses_a_relay_until_healed() {
+    let world = TestMeshNetwork::default();
+    let (a, mut b, mut c) = (world.member(1), world.member(2), world.member(3));
+    connect_all(&c, &[&a, &b]).await;
+    world.faults.cut_between(a.address(), b.address());
+    with_timeout(a.mesh.connect(b.id)).await.unwrap();
+    wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+    assert_eq!(path(&a, &b), Some(Path::Through(c.id)));
+    assert_eq!(path(&b, &a), Some(Path::Through(c.id)));
+
+    a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
+    assert_eq!(with_timeout(b.datagrams.recv()).await.unwrap().from, a.id);
+    let whole = Bytes::from(vec![7; StreamKind::Vitals.frame_bytes_max()]);
+    a.mesh.send_message(b.id, StreamKind::Vitals, whole.clone());
+    let message = with_timeout(b.messages.recv()).await.unwrap();
+    assert_eq!((message.from, message.bytes), (a.id, whole));
+    for number in 0..500u32 {
+        assert!(a.mesh.push(b.id, Bytes::copy_from_slice(&number.to_be_bytes())));
+    }
+    for number in 0..500u32 {
+        let frame = with_timeout(b.frames.recv()).await.unwrap();
+        assert_eq!((frame.from, &frame.bytes[..]), (a.id, number.to_be_bytes().as_slice()));
+    }
+    let (mut send, mut recv) = with_timeout(b.mesh.open(a.id, StreamKind::Sync)).await.unwrap();
+    let mut a = a;
+    let mut session = with_timeout(a.sessions.recv()).await.unwrap();
+    assert_eq!(session.from, b.id);
+    with_timeout(write_frame(&mut send, b"question", 100)).await.unwrap();
+    assert_eq!(
+        with_timeout(read_frame(&mut session.recv, 100)).await.unwrap().unwrap(),
+        "question"
+    );
+    with_timeout(write_frame(&mut session.send, b"answer", 100)).await.unwrap();
+    assert_eq!(with_timeout(read_frame(&mut recv, 100)).await.unwrap().unwrap(), "answer");
+
+    // c relayed all of this without receiving any of it itself.
+    assert!(c.mesh.totals().carried > 50, "{:?}", c.mesh.totals());
+    assert!(c.datagrams.try_recv().is_err() && c.messages.try_recv().is_err());
+    assert!(c.frames.try_recv().is_err() && c.sessions.try_recv().is_err());
+
+    world.faults.heal();
+    wait_until("it is direct again", || {
+        path(&a, &b) == Some(Path::Direct(b.address()))
+            && path(&b, &a) == Some(Path::Direct(a.address()))
+    })
+    .await;
+    assert_frames_pass(&a, &mut b, 9, MOVED_WITHIN).await;
+}
+
+#[tokio::test]
+async fn relayed_connection_reports_its_relay() {
+    let world = TestMeshNetwork::default();
+    let (a, b, c) = (world.member(1), world.member(2), world.member(3));
+    connect_all(&c, &[&a, &b]).await;
+    world.faults.cut_between(a.address(), b.address());
+    with_timeout(a.mesh.connect(b.id)).await.unwrap();
+    wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+
+    let spoke_from = |node: NodeId| b.gate.heard.lock().unwrap()[&node];
+    let (relayed, direct) = (spoke_from(a.id), spoke_from(c.id));
+
+    assert_eq!(b.mesh.path_of(relayed), Path::Through(c.id));
+    assert_eq!(format!("{:#}", b.mesh.path_of(relayed)), format!("through {}", c.id.short()));
+    assert_eq!(format!("{:#}", b.mesh.path_of(direct)), format!("at {}", c.address()));
+}
+
+#[tokio::test]
+async fn one_way_partition_fails_over_to_a_relay() {
+    for a_is_cut in [true, false] {
+        let world = TestMeshNetwork::default();
+        let (mut a, mut b, c) = (world.member(1), world.member(2), world.member(3));
+        connect_all(&c, &[&a, &b]).await;
+        with_timeout(a.mesh.connect(b.id)).await.unwrap();
+        wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
+        let (from, to) = if a_is_cut { (&a, &b) } else { (&b, &a) };
+        world.faults.cut_one_way(from.address(), to.address());
+        assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
+        assert_frames_pass(&b, &mut a, 2, MOVED_WITHIN).await;
+        wait_until("both know of it", || {
+            path(&a, &b) == Some(Path::Through(c.id)) && path(&b, &a) == Some(Path::Through(c.id))
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn dead_relay_is_replaced_by_another() {
+    let world = TestMeshNetwork::default();
+    let (a, mut b) = (world.member(1), world.member(2));
+    let between = [world.member(3), world.member(4)];
+    for other in &between {
+        connect_all(other, &[&a, &b]).await;
+    }
+    world.faults.cut_between(a.address(), b.address());
+    with_timeout(a.mesh.connect(b.id)).await.unwrap();
+    assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
+    let Some(Path::Through(first)) = path(&a, &b) else { panic!("{:?}", path(&a, &b)) };
+    let (dead, left) = match between {
+        [c, d] if c.id == first => (c, d),
+        [c, d] => (d, c),
+    };
+    for other in [&a, &b] {
+        world.faults.cut_between(dead.address(), other.address());
+    }
+    assert_frames_pass(&a, &mut b, 2, MOVED_WITHIN).await;
+    assert_eq!(path(&a, &b), Some(Path::Through(left.id)));
+}
+
+#[tokio::test]
+async fn relay_that_cannot_reach_the_peer_is_skipped() {
+    let world = TestMeshNetwork::default();
+    let (a, b) = (world.member(1), world.member(2));
+    let (useless, useful) = (world.member(3), world.member(4));
+    connect_all(&useless, &[&a]).await;
+    connect_all(&useful, &[&a, &b]).await;
+    world.faults.cut_between(a.address(), b.address());
+    world.faults.cut_between(useless.address(), b.address());
+    // This holds even if `useless` is the suggested relay.
+    a.mesh.suggest_relay(b.id, useless.id);
+    with_timeout(a.mesh.connect(b.id)).await.unwrap();
+    assert_eq!(path(&a, &b), Some(Path::Through(useful.id)));
+    assert_eq!(useless.mesh.totals().carried, 0);
+}
+
+/// If relays recruited further relays, the requests would cascade until all members dial a dead
+/// node endlessly.
+#[tokio::test]
+async fn relay_uses_other_relays_only_for_its_own_dials() {
+    let world = TestMeshNetwork::default();
+    let (a, b, c, d) = (world.member(1), world.member(2), world.member(3), world.member(4));
+    connect_all(&c, &[&a, &d]).await;
+    connect_all(&d, &[&b]).await;
+    world.faults.cut_between(c.address(), b.address());
+    let mut c_events = c.mesh.events();
+    let ask_to_carry = async || {
+        let dials = c.mesh.totals().dials;
+        let carry = peerage_cluster::wire::RelayMessage::Carry { to: b.id, packet: b"for b" };
+        wait_until("c dials b", || {
+            a.mesh.pool.peer(c.id).unwrap().send_relay_message(carry.encode());
+            c.mesh.totals().dials > dials
+        })
+        .await;
+    };
+
+    ask_to_carry().await;
+    wait_until("c gives up", || c.mesh.totals().dials_failed == 1).await;
+    assert_eq!(d.mesh.totals().carried, 0);
+
+    let events = std::iter::from_fn(|| c_events.try_recv().ok());
+    assert_eq!(events.filter(|event| matches!(event, Event::Unreachable { .. })).count(), 0);
+
+    ask_to_carry().await;
+    // Wait past the point at which this dial would have tried relays.
+    tokio::time::sleep(2 * c.mesh.pool.relay_delay()).await;
+    with_timeout(c.mesh.connect(b.id)).await.unwrap();
+    assert_eq!((path(&c, &b), c.mesh.totals().dials_failed), (Some(Path::Through(d.id)), 1));
+}
+
+#[tokio::test]
+async fn relaying_is_single_hop_and_members_only() {
+    let world = TestMeshNetwork::default();
+    let (a, b, c, d) = (world.member(1), world.member(2), world.member(3), world.member(4));
+    // The only route is a - c - d - b, which needs two relays.
+    connect_all(&c, &[&a, &d]).await;
+    connect_all(&d, &[&b]).await;
+    for (one, other) in [(&a, &b), (&a, &d), (&b, &c)] {
+        world.faults.cut_between(one.address(), other.address());
+    }
+    with_timeout(a.mesh.connect(d.id)).await.unwrap();
+    assert_eq!(path(&a, &d), Some(Path::Through(c.id)));
+    assert!(matches!(with_timeout(a.mesh.connect(b.id)).await, Err(DialError::Unreachable { .. })));
+    // c may have a relayed connection to b by now, but does not relay over it.
+    assert!(!a.mesh.is_connected(b.id) && !b.mesh.is_connected(a.id));
+
+    // c claims that a packet comes from an unknown node.
+    let (non_member, at_c) = (NodeId([9; 32]), c.mesh.pool.peer(a.id).unwrap());
+    let claim =
+        peerage_cluster::wire::RelayMessage::Carried { from: non_member, packet: b"let me in" };
+    let seen = a.mesh.totals().messages_in;
+    at_c.send_relay_message(claim.encode());
+    wait_until("it came", || a.mesh.totals().messages_in > seen).await;
+    a.mesh.send_datagram(c.id, Bytes::from_static(b"after it"));
+    assert!(!a.mesh.pool.relays.contains(non_member, c.id));
+}
+
+#[tokio::test]
+async fn relay_flood_is_bounded_and_blocks_nobody() {
+    let world = TestMeshNetwork::default();
+    let (a, mut b, mut c) = (world.member(1), world.member(2), world.member(3));
+    connect_all(&c, &[&a, &b]).await;
+    world.faults.cut_between(a.address(), b.address());
+    a.mesh.suggest_relay(b.id, c.id);
+    with_timeout(a.mesh.connect(b.id)).await.unwrap();
+    let at_a = a.mesh.pool.peer(c.id).unwrap();
+    let junk = vec![0x40; 1200];
+    for _ in 0..20_000 {
+        let carry = peerage_cluster::wire::RelayMessage::Carry { to: b.id, packet: &junk };
+        at_a.send_relay_message(carry.encode());
+    }
+    assert!(a.mesh.totals().carried_dropped > 10_000, "{:?}", a.mesh.totals());
+    // A direct message from a to c still arrives, and so do relayed frames from a to b.
+    a.mesh.send_message(c.id, StreamKind::Vitals, Bytes::from_static(b"mine"));
+    assert_eq!(with_timeout(c.messages.recv()).await.unwrap().bytes, "mine");
+    assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
+}
+
+#[tokio::test]
+async fn node_without_relay_support_is_not_used() {
+    let world = TestMeshNetwork::default();
+    let (a, b, old) = (world.member(1), world.member(2), world.member(3));
+    old.gate.change(|hello| hello.carries = false);
+    connect_all(&old, &[&a, &b]).await;
+    world.faults.cut_between(a.address(), b.address());
+    a.mesh.suggest_relay(b.id, old.id);
+    assert!(matches!(with_timeout(a.mesh.connect(b.id)).await, Err(DialError::Unreachable { .. })));
+    assert_eq!(old.mesh.totals().messages_in, 0);
+    let new = world.member(4);
+    connect_all(&new, &[&a, &b]).await;
+    with_timeout(a.mesh.connect(b.id)).await.unwrap();
+    assert_eq!(path(&a, &b), Some(Path::Through(new.id)));
+}
+
+/// The test acts as the relay and inspects the packets that it forwards.
+#[tokio::test]
+async fn relay_cannot_read_the_traffic() {
+    let [mut a, mut b] = [1, 2].map(|number| {
+        let keypair = Keypair::from_seed([number; 32]);
+        let identity = Identity::new(&keypair).unwrap();
+        let underlay = Underlay::bind(LOCAL).unwrap();
+        let (socket, packets) = RelaySocket::new(underlay.socket.clone()).unwrap();
+        let relays = socket.relays.clone();
+        let underlay = Underlay { socket, ..underlay };
+        let names = underlay.names.clone();
+        let (endpoint, transport, _) = endpoint(underlay, &keypair, &identity).unwrap();
+        let relay_transport = Arc::new(crate::wire::endpoint::transport(false));
+        let dialler = Dialler { endpoint, transport, relay_transport, identity, names };
+        (keypair.node_id(), dialler, relays, packets)
+    });
+    let between = NodeId([3; 32]);
+    let secret = b"nobody but the two of us may read this";
+    let (from_a, to_b) = (a.2.get_or_insert(b.0, between).unwrap(), b.2.clone());
+    let (id_of_a, id_of_b) = (a.0, b.0);
+    let to_a = a.2.clone();
+    let carrying = tokio::spawn(async move {
+        let mut count = 0;
+        loop {
+            let packet = tokio::select! {
+                packet = a.3.recv() => {
+                    let packet = packet.unwrap().bytes;
+                    to_b.inject(id_of_a, between, packet.clone());
+                    packet
+                }
+                packet = b.3.recv() => {
+                    let packet = packet.unwrap().bytes;
+                    to_a.inject(id_of_b, between, packet.clone());
+                    packet
+                }
+            };
+            count += 1;
+            assert!(packet.len() <= 1200);
+            for part in secret.windows(8) {
+                assert!(!packet.windows(8).any(|window| window == part), "packet {count}");
+            }
+        }
+    });
+    let listening = b.1.clone();
+    let heard = tokio::spawn(async move {
+        let connection = listening.endpoint.accept().await.unwrap().await.unwrap();
+        let output = connection.read_datagram().await.unwrap();
+        (tls::peer_of(&connection), output)
+    });
+    let pace = crate::paths::dial::DialTiming { timeout: BOUND, relay_delay: Duration::ZERO };
+    let ways = [crate::paths::candidates::DialCandidate::Relay(from_a)];
+    let connection = with_timeout(a.1.race_over(b.0, ALPN_MEMBER, &ways, pace)).await.unwrap();
+    connection.send_datagram(Bytes::from_static(secret)).unwrap();
+    let (who, output) = with_timeout(heard).await.unwrap();
+    assert_eq!((who, &output[..]), (Some(a.0), secret.as_slice()));
+    assert!(!carrying.is_finished(), "{:?}", carrying.await);
+    carrying.abort();
+}
+
+/// Connects one node with others.
+async fn connect_all(one: &Node, others: &[&Node]) {
+    for other in others {
+        with_timeout(one.mesh.connect(other.id)).await.unwrap();
+        wait_until("both know", || other.mesh.is_connected(one.id)).await;
+    }
+}

@@ -1,0 +1,235 @@
+//! A congestion controller wrapper that observes whether full-size packets are acknowledged.
+//!
+//! quinn reports the size of acknowledged packets only to the congestion controller, so this module
+//! wraps CUBIC (RFC 9438) and records the callbacks. The only change in behaviour is a minimum
+//! window while only small data is being sent.
+
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use peerage_cluster::black_hole::LARGE_BYTES;
+use quinn::Connection;
+use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
+use quinn_proto::RttEstimator;
+
+use crate::preauth::PreauthGuard;
+
+/// Minimum congestion window while only small data is being sent. Lost large packets count as in
+/// flight until a timer with growing backoff expires, which would otherwise block small data.
+const SMALL_WINDOW: u64 = 32 * 1024;
+
+/// Factory for the observing congestion controller.
+#[derive(Debug, Default)]
+pub(crate) struct ObservedCubicFactory {
+    cubic: Arc<CubicConfig>,
+    /// Held only for its `Drop`: QUIC drops the factory with the connection, which releases the
+    /// pre-authentication count.
+    _open: Option<Arc<PreauthGuard>>,
+}
+
+impl ObservedCubicFactory {
+    /// Creates a factory for one inbound connection. It holds `open` for as long as QUIC keeps the
+    /// connection.
+    pub(crate) fn with_guard(open: Arc<PreauthGuard>) -> Self {
+        Self { _open: Some(open), ..Self::default() }
+    }
+}
+
+impl ControllerFactory for ObservedCubicFactory {
+    fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
+        let cubic = Cubic::new(self.cubic.clone(), now, current_mtu);
+        Box::new(ObservedCubic { cubic, observer: Arc::default() })
+    }
+}
+
+/// The acknowledgement state of a path's full-size packets.
+#[derive(Debug, Default)]
+pub(crate) struct AckObserver {
+    /// When the first full packet after the last acknowledged one was sent.
+    waits_since: Mutex<Option<Instant>>,
+    confirmed: AtomicU64,
+    /// Whether a packet was lost since then.
+    lost: AtomicBool,
+    /// Whether large data has been cancelled, so that only small data is being sent.
+    small_only: AtomicBool,
+}
+
+impl AckObserver {
+    /// Returns the observer of the connection's current path.
+    pub(crate) fn of(connection: &Connection) -> Option<Arc<Self>> {
+        let controller = connection.congestion_state().into_any().downcast::<ObservedCubic>();
+        controller.ok().map(|controller| controller.observer)
+    }
+
+    /// Returns since when full packets have been in flight without any being acknowledged.
+    pub(crate) fn unacked_since(&self) -> Option<Instant> {
+        *self.lock()
+    }
+
+    /// Returns the number of acknowledged full packets.
+    pub(crate) fn acked_count(&self) -> u64 {
+        self.confirmed.load(Ordering::Relaxed)
+    }
+
+    /// Stops waiting for the full packets sent so far: their streams were reset, or they belonged
+    /// to the handshake, in which not every packet is acknowledged.
+    pub(crate) fn clear_unacked(&self) {
+        *self.lock() = None;
+    }
+
+    /// Sets whether only small data is left to send. The window then has a lower bound, so that
+    /// small data does not wait for packets that were lost before.
+    pub(crate) fn set_small_only(&self, small_only: bool) {
+        self.small_only.store(small_only, Ordering::Relaxed);
+    }
+
+    fn on_sent(&self, now: Instant, bytes: u64) {
+        if bytes >= LARGE_BYTES {
+            self.lock().get_or_insert_with(|| {
+                self.lost.store(false, Ordering::Relaxed);
+                now
+            });
+        }
+    }
+
+    fn on_lost(&self) {
+        self.lost.store(true, Ordering::Relaxed);
+    }
+
+    /// Handles the end of a batch of ACKs. quinn reports one size for a whole GSO batch, so several
+    /// small packets can look like a large one. If nothing is in flight and nothing was lost, no
+    /// full packet is outstanding.
+    fn on_end_acks(&self, in_flight: u64) {
+        if in_flight == 0 && !self.lost.load(Ordering::Relaxed) {
+            self.clear_unacked();
+        }
+    }
+
+    fn on_ack(&self, bytes: u64) {
+        if bytes >= LARGE_BYTES {
+            self.confirmed.fetch_add(1, Ordering::Relaxed);
+            *self.lock() = None;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.waits_since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct ObservedCubic {
+    cubic: Cubic,
+    observer: Arc<AckObserver>,
+}
+
+impl Controller for ObservedCubic {
+    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
+        self.observer.on_sent(now, bytes);
+        self.cubic.on_sent(now, bytes, last_packet_number);
+    }
+
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
+        self.observer.on_ack(bytes);
+        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+    }
+
+    fn on_end_acks(
+        &mut self,
+        now: Instant,
+        in_flight: u64,
+        app_limited: bool,
+        largest_packet_num_acked: Option<u64>,
+    ) {
+        self.observer.on_end_acks(in_flight);
+        self.cubic.on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
+    }
+
+    fn on_congestion_event(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        is_persistent_congestion: bool,
+        lost_bytes: u64,
+    ) {
+        self.observer.on_lost();
+        self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+    }
+
+    fn on_mtu_update(&mut self, new_mtu: u16) {
+        self.cubic.on_mtu_update(new_mtu);
+    }
+
+    fn window(&self) -> u64 {
+        let window = self.cubic.window();
+        if self.observer.small_only.load(Ordering::Relaxed) {
+            window.max(SMALL_WINDOW)
+        } else {
+            window
+        }
+    }
+
+    fn metrics(&self) -> ControllerMetrics {
+        self.cubic.metrics()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(Self { cubic: self.cubic.clone(), observer: self.observer.clone() })
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn wait_spans_first_full_packet_to_first_full_ack() {
+        let (observer, start) = (AckObserver::default(), Instant::now());
+        observer.on_sent(start, LARGE_BYTES - 1);
+        assert_eq!(observer.unacked_since(), None);
+        for after in [1, 2] {
+            observer.on_sent(start + Duration::from_secs(after), LARGE_BYTES);
+        }
+        observer.on_ack(LARGE_BYTES - 1);
+        assert_eq!(observer.unacked_since(), Some(start + Duration::from_secs(1)));
+        observer.on_ack(LARGE_BYTES);
+        assert_eq!((observer.unacked_since(), observer.acked_count()), (None, 1));
+    }
+
+    /// Two 1,000-byte datagrams in one batch must not count as a full packet that never arrives.
+    #[test]
+    fn batched_small_packets_clear_once_all_are_acked() {
+        let (observer, start) = (AckObserver::default(), Instant::now());
+        observer.on_sent(start, 2_000);
+        observer.on_ack(1_000);
+        observer.on_end_acks(1_000);
+        assert_eq!(observer.unacked_since(), Some(start));
+        observer.on_ack(1_000);
+        observer.on_end_acks(0);
+        assert_eq!((observer.unacked_since(), observer.acked_count()), (None, 0));
+
+        // A lost packet is no longer in flight, but has not arrived either.
+        observer.on_sent(start, 2_000);
+        observer.on_lost();
+        observer.on_end_acks(0);
+        assert_eq!(observer.unacked_since(), Some(start));
+    }
+}

@@ -1,0 +1,91 @@
+//! Batches concurrent admissions.
+//!
+//! Each roster change makes every node verify a signature, commit and iterate over all members. A
+//! ready joiner therefore waits for the others being served, so that their admissions share one
+//! commit and one push. A single joiner never waits.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// A barrier for the joiners that are being admitted here.
+#[derive(Debug, Default)]
+pub(super) struct AdmissionBatch {
+    /// How many of them are not ready yet.
+    preparing: AtomicUsize,
+    /// Releases the joiners that are ready.
+    release: Notify,
+}
+
+/// A joiner that is not ready yet. The batch stops waiting for it when this is dropped.
+pub(super) struct BatchTicket<'a>(&'a AdmissionBatch);
+
+impl AdmissionBatch {
+    /// Adds a joiner to the batch.
+    pub(super) fn prepare(&self) -> BatchTicket<'_> {
+        self.preparing.fetch_add(1, Ordering::Relaxed);
+        BatchTicket(self)
+    }
+}
+
+impl BatchTicket<'_> {
+    /// Marks the joiner as ready. Waits until all others are ready, or any of them has waited for
+    /// `wait`.
+    pub(super) async fn wait_for_batch(self, wait: Duration) {
+        let release = &self.0.release;
+        let released = release.notified();
+        drop(self);
+        if timeout(wait, released).await.is_err() {
+            release.notify_waiters();
+        }
+    }
+}
+
+impl Drop for BatchTicket<'_> {
+    fn drop(&mut self) {
+        if self.0.preparing.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.0.release.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::join;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    const WAIT: Duration = Duration::from_millis(100);
+
+    /// Returns after how many milliseconds a joiner is released that takes `needs_ms` to get ready.
+    async fn released_after_ms(together: &AdmissionBatch, needs_ms: u64) -> u128 {
+        let (preparing, begun) = (together.prepare(), Instant::now());
+        sleep(Duration::from_millis(needs_ms)).await;
+        preparing.wait_for_batch(WAIT).await;
+        begun.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batch_is_released_when_the_last_joiner_is_ready() {
+        let it = &AdmissionBatch::default();
+        assert_eq!(
+            join!(released_after_ms(it, 10), released_after_ms(it, 50), released_after_ms(it, 30)),
+            (50, 50, 50)
+        );
+        assert_eq!(released_after_ms(it, 10).await, 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_or_failed_joiner_causes_a_bounded_delay() {
+        let it = &AdmissionBatch::default();
+        assert_eq!(
+            join!(released_after_ms(it, 10), released_after_ms(it, 60), released_after_ms(it, 900)),
+            (110, 110, 900)
+        );
+        let fails = timeout(Duration::from_millis(40), released_after_ms(it, 900));
+        assert_eq!(join!(released_after_ms(it, 10), fails).0, 40);
+    }
+}

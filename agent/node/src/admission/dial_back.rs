@@ -1,0 +1,337 @@
+//! Dial-back: checks that a joiner is reachable at its advertised addresses, or at the source
+//! address of its packets.
+//!
+//! A host behind NAT may not know its public address, but the seed observes one. If the joiner
+//! responds there, the address is added to its record alongside the advertised ones.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use peerage_base::resolver::Resolver;
+use peerage_cluster::roster::{ADDRESSES_MAX, SEEN_MAX};
+use peerage_mesh::mtu_hint;
+use peerage_types::address::Address;
+use peerage_types::links::{NAMES_MAX, canonical, is_dialable};
+use peerage_types::time::HumanDuration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Timeout for dialling the joiner's addresses, after name resolution.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Extra time to wait for the observed addresses once the joiner has responded at any address.
+const OBSERVED_GRACE: Duration = Duration::from_millis(500);
+
+/// The origin of an address that is dialled.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum DialBackCandidate {
+    /// An address that the joiner advertised.
+    Advertised,
+    /// A source address of the joiner's packets.
+    Observed(SocketAddr),
+}
+
+/// Why a joiner was not reached at its advertised addresses.
+#[derive(Debug, Default)]
+struct DialBackCauses {
+    /// The errors for names that do not resolve.
+    unresolved: Vec<String>,
+    /// The last dial error.
+    silent: Option<String>,
+}
+
+/// Dials a joiner at its advertised and observed addresses. Succeeds once it responds anywhere, and
+/// returns the observed addresses at which it responded.
+///
+/// # Errors
+/// A description of why no address worked.
+pub(super) async fn dial_back<F>(
+    advertised: &[Address],
+    remote: SocketAddr,
+    names: &Resolver,
+    dial: impl Fn(SocketAddr) -> F + Clone + Send + Sync + 'static,
+) -> Result<Vec<SocketAddr>, String>
+where
+    F: Future<Output = Result<(), String>> + Send,
+{
+    let sources = observed_candidates(advertised, remote);
+    let mut dialling = JoinSet::new();
+    let mut names_left = NAMES_MAX;
+    for address in advertised.iter().take(ADDRESSES_MAX).cloned() {
+        let may_resolve = address.name().is_none() || names_left > 0;
+        names_left -= usize::from(address.name().is_some() && may_resolve);
+        if may_resolve {
+            let (names, dial) = (names.clone(), dial.clone());
+            dialling.spawn(async move {
+                (DialBackCandidate::Advertised, dial_advertised(address, names, dial).await)
+            });
+        }
+    }
+    for source in sources.iter().copied() {
+        let dial = dial.clone();
+        dialling.spawn(async move {
+            let dialled = dial_with_timeout(source, &dial).await;
+            (DialBackCandidate::Observed(source), dialled.map_err(DialBackError::Silent))
+        });
+    }
+    let (mut is_reached, mut seen, mut open) = (false, Vec::new(), sources.len());
+    let mut causes = DialBackCauses::default();
+    let mut until = None;
+    while !(is_reached && open == 0) {
+        let next = match until {
+            Some(until) => timeout_at(until, dialling.join_next()).await.unwrap_or(None),
+            None => dialling.join_next().await,
+        };
+        let Some(Ok((candidate, outcome))) = next else { break };
+        open -= usize::from(candidate != DialBackCandidate::Advertised);
+        match (candidate, outcome) {
+            (DialBackCandidate::Advertised, Ok(())) => is_reached = true,
+            (DialBackCandidate::Observed(source), Ok(())) => {
+                is_reached = true;
+                seen.push(source);
+            }
+            (DialBackCandidate::Advertised, Err(DialBackError::Silent(cause))) => {
+                causes.silent = Some(cause)
+            }
+            (DialBackCandidate::Advertised, Err(DialBackError::Unresolved(cause))) => {
+                causes.unresolved.push(cause)
+            }
+            (DialBackCandidate::Observed(_), Err(_)) => {}
+        }
+        if is_reached && until.is_none() {
+            until = Some(Instant::now() + OBSERVED_GRACE);
+        }
+    }
+    if !is_reached {
+        return Err(describe_failure(causes, &sources));
+    }
+    // Drop addresses that an advertised name resolves to: in the record they would outlive a DNS
+    // change. The joiner may have responded there before the lookup finished.
+    if let (Some(until), false) = (until, seen.is_empty()) {
+        let lookups = advertised.iter().filter_map(Address::name).take(NAMES_MAX);
+        let lookups = futures_util::future::join_all(lookups.map(|name| names.resolve(name)));
+        let _too_late = timeout_at(until, lookups).await;
+    }
+    let led = names.resolve_cached(advertised);
+    seen.retain(|source| !led.iter().any(|at| canonical(*at) == *source));
+    Ok(seen)
+}
+
+/// Why the joiner was not reached at one advertised address.
+enum DialBackError {
+    Silent(String),
+    Unresolved(String),
+}
+
+async fn dial_advertised<F>(
+    address: Address,
+    names: Resolver,
+    dial: impl Fn(SocketAddr) -> F,
+) -> Result<(), DialBackError>
+where
+    F: Future<Output = Result<(), String>> + Send,
+{
+    let led = match &address {
+        Address::Ip(address) => vec![*address],
+        Address::Name { host, port } => {
+            let found = names.resolve(host).await;
+            let found = found.map_err(|error| DialBackError::Unresolved(error.to_string()))?;
+            found.into_iter().map(|ip| (ip, *port).into()).collect()
+        }
+    };
+    let dial = |at| {
+        let dialled = dial_with_timeout(at, &dial);
+        async move { (at, dialled.await) }
+    };
+    let mut dialling: futures_util::stream::FuturesUnordered<_> =
+        led.into_iter().map(dial).collect();
+    let mut silent = String::new();
+    while let Some((at, outcome)) = futures_util::StreamExt::next(&mut dialling).await {
+        silent = match (outcome, address.name()) {
+            (Ok(()), _) => return Ok(()),
+            (Err(cause), None) => cause,
+            (Err(cause), Some(name)) => format!("{name} leads there to {}: {cause}", at.ip()),
+        };
+    }
+    Err(DialBackError::Silent(silent))
+}
+
+async fn dial_with_timeout<F>(at: SocketAddr, dial: &impl Fn(SocketAddr) -> F) -> Result<(), String>
+where
+    F: Future<Output = Result<(), String>> + Send,
+{
+    let silent = || format!("no answer within {}", HumanDuration(DIAL_BACK_TIMEOUT));
+    let dialled = timeout(DIAL_BACK_TIMEOUT, dial(at)).await;
+    dialled.unwrap_or_else(|_| Err(mtu_hint(at).unwrap_or_else(silent)))
+}
+
+/// Returns the observed candidates that were not advertised: `remote`, and the same host with the
+/// advertised port, which a router may forward. Empty if `remote` has only local meaning.
+fn observed_candidates(advertised: &[Address], remote: SocketAddr) -> Vec<SocketAddr> {
+    let remote = canonical(remote);
+    if !is_dialable(remote.ip()) || remote.ip().is_loopback() {
+        return Vec::new();
+    }
+    let is_advertised = |at: &SocketAddr| {
+        advertised.iter().filter_map(Address::ip).any(|advertised| canonical(advertised) == *at)
+    };
+    let mut sources = vec![remote];
+    let at_advertised_port =
+        advertised.first().map(|first| SocketAddr::from((remote.ip(), first.port())));
+    sources.extend(at_advertised_port.filter(|at| *at != remote && at.port() != 0));
+    sources.retain(|at| !is_advertised(at));
+    sources.truncate(SEEN_MAX);
+    sources
+}
+
+fn describe_failure(causes: DialBackCauses, sources: &[SocketAddr]) -> String {
+    let DialBackCauses { unresolved, silent } = causes;
+    let mut causes: Vec<String> = silent.into_iter().chain(unresolved).collect();
+    if causes.is_empty() {
+        causes.push("it gave no address".to_owned());
+    }
+    if let Some(source) = sources.first() {
+        causes.push(format!("nor does it answer where its packets come from, at {source}"));
+    }
+    causes.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::{Arc, Mutex};
+
+    use peerage_base::resolver::testing::Zone;
+
+    use super::*;
+
+    fn at(text: &str) -> SocketAddr {
+        text.parse().unwrap()
+    }
+
+    fn parse_addresses(texts: &[&str]) -> Vec<Address> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    /// Runs [`dial_back`] against a joiner that responds at `answers`, each after the given
+    /// milliseconds. Returns the result and the addresses tried.
+    async fn run_dial_back(
+        advertised: &[Address],
+        remote: &str,
+        zone: &Zone,
+        answers: &[(&str, u64)],
+    ) -> (Result<Vec<SocketAddr>, String>, BTreeSet<SocketAddr>) {
+        let tried = Arc::new(Mutex::new(BTreeSet::new()));
+        let answers: Vec<(SocketAddr, u64)> = answers.iter().map(|(a, ms)| (at(a), *ms)).collect();
+        let seen = tried.clone();
+        let dial = move |to: SocketAddr| {
+            seen.lock().unwrap().insert(to);
+            let answer = answers.iter().find(|(at, _)| *at == to).map(|(_, ms)| *ms);
+            async move {
+                match answer {
+                    Some(ms) => {
+                        tokio::time::sleep(Duration::from_millis(ms)).await;
+                        Ok(())
+                    }
+                    None => Err(format!("{to} is silent")),
+                }
+            }
+        };
+        let reached = dial_back(advertised, at(remote), &zone.resolver(), dial).await;
+        let tried = tried.lock().unwrap().clone();
+        (reached, tried)
+    }
+
+    const ADVERTISED: &str = "10.0.0.5:4747";
+    const SOURCE: &str = "203.0.113.9:31000";
+
+    #[tokio::test(start_paused = true)]
+    async fn joiner_is_reached_at_its_source_address() {
+        let zone = Zone::default();
+        let (found, tried) =
+            run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &[(SOURCE, 50)]).await;
+        assert_eq!(found, Ok(vec![at(SOURCE)]));
+        let all = [ADVERTISED, SOURCE, "203.0.113.9:4747"].map(at);
+        assert_eq!(tried, all.into());
+        // The joiner may also respond at its advertised port, if a router forwards it.
+        let forwarded = "203.0.113.9:4747";
+        let (found, _) =
+            run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &[(forwarded, 50)]).await;
+        assert_eq!(found, Ok(vec![at(forwarded)]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn observed_address_is_kept_if_it_responds_in_time() {
+        let zone = Zone::default();
+        for (after_ms, kept) in [(400, vec![at(SOURCE)]), (900, vec![])] {
+            let answers = [(ADVERTISED, 10), (SOURCE, after_ms)];
+            let before = Instant::now();
+            let (found, _) =
+                run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &answers).await;
+            assert_eq!(found, Ok(kept), "{after_ms}");
+            assert!(before.elapsed() <= Duration::from_millis(510));
+        }
+        // An advertised address is not recorded twice, so there is no grace period.
+        let before = Instant::now();
+        let (found, tried) =
+            run_dial_back(&parse_addresses(&[ADVERTISED]), ADVERTISED, &zone, &[(ADVERTISED, 10)])
+                .await;
+        assert_eq!((found, tried), (Ok(vec![]), [at(ADVERTISED)].into()));
+        assert_eq!(before.elapsed(), Duration::from_millis(10));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn joiner_is_dialled_by_name() {
+        let zone = Zone::default();
+        zone.set("pve-9.lan", &["10.0.0.8", "10.0.0.9"]);
+        let named = parse_addresses(&["pve-9.lan:4747"]);
+        let (found, _) =
+            run_dial_back(&named, "10.0.0.9:4747", &zone, &[("10.0.0.9:4747", 10)]).await;
+        assert_eq!(found, Ok(vec![]), "its name leads to where it was seen");
+        zone.set("pve-7.lan", &["10.0.0.7"]);
+        zone.set_latency(Duration::from_millis(100));
+        let named = parse_addresses(&["pve-7.lan:4747"]);
+        let (found, _) =
+            run_dial_back(&named, "10.0.0.7:4747", &zone, &[("10.0.0.7:4747", 10)]).await;
+        assert_eq!(found, Ok(vec![]), "also if it answers there before the name is looked up");
+        zone.set("pve-8.lan", &["10.0.0.8"]);
+        let named = parse_addresses(&["pve-8.lan:4747"]);
+        let (found, _) = run_dial_back(&named, "127.0.0.1:4747", &zone, &[]).await;
+        assert_eq!(
+            found.unwrap_err(),
+            "pve-8.lan leads there to 10.0.0.8: 10.0.0.8:4747 is silent"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn error_lists_the_cause_for_each_address() {
+        let named = parse_addresses(&[ADVERTISED, "pve-9.lan:4747"]);
+        let (found, _) = run_dial_back(&named, SOURCE, &Zone::default(), &[]).await;
+        assert_eq!(
+            found.unwrap_err(),
+            "10.0.0.5:4747 is silent; pve-9.lan does not resolve: Name or service not known; nor \
+             does it answer where its packets come from, at 203.0.113.9:31000"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn name_lookups_are_limited() {
+        let (zone, names) = (Zone::default(), (1..=16).map(|n| format!("host-{n}.lan:4747")));
+        let names: Vec<Address> = names.map(|name| name.parse().unwrap()).collect();
+        let (found, _) = run_dial_back(&names, "127.0.0.1:4747", &zone, &[]).await;
+        assert!(found.is_err());
+        assert_eq!(zone.lookup_count(), NAMES_MAX);
+    }
+
+    #[test]
+    fn local_source_addresses_are_not_candidates() {
+        let advertised = parse_addresses(&[ADVERTISED]);
+        for remote in
+            ["127.0.0.1:4747", "[::1]:4747", "[fe80::1]:4747", "240.0.0.7:1", "169.254.0.1:7"]
+        {
+            assert_eq!(observed_candidates(&advertised, at(remote)), [], "{remote}");
+        }
+        assert_eq!(observed_candidates(&advertised, at("[::ffff:10.0.0.5]:4747")), []);
+        assert_eq!(observed_candidates(&advertised, at("[::ffff:10.0.0.5]:9")), [at("10.0.0.5:9")]);
+    }
+}

@@ -1,0 +1,140 @@
+//! Records how this node's last membership ended, for nodes that still consider it a member.
+//!
+//! If a node left or was removed while partitioned, other members keep dialling it. It responds
+//! with the signed change that ended its membership. The admissions that it wrote come before that
+//! change, because a member that knows of the end accepts no further admissions from this node.
+
+use peerage_cluster::roster::{Roster, admissions_by, departure_proof, member_path};
+use peerage_cluster::wire::{Refusal, RefusalCode, encode_proof};
+use peerage_crdt::{Replica, SignedChange};
+use peerage_types::codec;
+use peerage_types::id::{DataCenterId, NodeId};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+/// Maximum number of changes sent or examined in a proof or in evidence.
+pub(crate) const PROOF_CHANGES_MAX: usize = 8;
+
+/// Maximum encoded size of the record.
+const PAST_BYTES_MAX: usize = 64 * 1024;
+
+/// A record of an ended membership. It is kept on disk until the node rejoins the same cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastMembership {
+    /// The Data Center.
+    pub datacenter: DataCenterId,
+    /// How it ended, as a phrase that follows the node's name:
+    /// `was removed from North by root on pve-1`.
+    pub how: String,
+    /// The admissions that the node wrote, then the changes that ended its own membership; at most
+    /// `PROOF_CHANGES_MAX`.
+    pub evidence: Vec<ByteBuf>,
+}
+
+impl LastMembership {
+    /// Builds the record for `node` from its replica.
+    pub fn of(replica: &Replica, node: &NodeId, how: String) -> Self {
+        let roster = Roster::of(replica);
+        let ends = departure_proof(replica, &roster, node);
+        let admissions_max = PROOF_CHANGES_MAX.saturating_sub(ends.len());
+        let changes = admissions_by(replica, &roster, node, admissions_max).into_iter().chain(ends);
+        let evidence = encode_proof(&changes.collect::<Vec<_>>());
+        Self { datacenter: replica.datacenter(), how, evidence }
+    }
+
+    /// Encodes the record for storage.
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes a stored record. Returns `None` if it is invalid.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode(bytes, PAST_BYTES_MAX).ok()
+    }
+
+    /// Whether the evidence shows that the node was removed.
+    pub fn was_removed(&self, node: &NodeId) -> bool {
+        let end =
+            self.evidence.last().map(|bytes| SignedChange::decode_trusted(bytes.to_vec().into()));
+        end.is_some_and(|end| {
+            end.is_ok_and(|end| end.path == member_path(node) && end.set.contains_key("removed"))
+        })
+    }
+
+    /// Returns the refusal for a peer that still considers this node a member.
+    pub fn refusal(&self, code: RefusalCode) -> Refusal {
+        let evidence = self.evidence.clone();
+        Refusal { evidence, ..Refusal::new(code, format!("the node that answers {}", self.how)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use peerage_crdt::{Actor, Edit, Limits};
+    use peerage_types::identity::Keypair;
+    use peerage_types::time::Now;
+
+    use super::*;
+
+    fn key(n: u8) -> Keypair {
+        Keypair::from_seed([n; 32])
+    }
+
+    fn write(replica: &mut Replica, member: u8, edit: Edit, wall_ms: u64) {
+        let actor = Actor { who: "root".into(), via: "test".into() };
+        let now = Now { mono: Duration::ZERO, wall_ms };
+        let path = member_path(&key(member).node_id());
+        let _ = replica.write(&path, edit, actor, 1, now).expect("within the bounds");
+    }
+
+    fn admit(replica: &mut Replica, member: u8, wall_ms: u64) {
+        let name = format!("n{member}").parse().expect("a name");
+        let id = key(member).node_id();
+        let edit = Roster::of(replica).admission(&id, &name, &[], None, wall_ms);
+        write(replica, member, edit, wall_ms);
+    }
+
+    /// The end comes last, because a node that has merged it accepts no further admissions by this
+    /// node.
+    #[test]
+    fn evidence_has_latest_admissions_then_the_end() {
+        let datacenter = DataCenterId::founded(&key(1).node_id(), 1001);
+        let mut replica = Replica::new(datacenter, key(1), Limits::default());
+        (1..=20).for_each(|n| admit(&mut replica, n, 1000 + u64::from(n)));
+        let me = replica.node_id();
+        write(&mut replica, 1, Roster::leave_edit(2000), 2000);
+
+        let past = LastMembership::of(&replica, &me, "left North: root".into());
+
+        let shown: Vec<_> = past
+            .evidence
+            .iter()
+            .map(|bytes| SignedChange::decode_trusted(bytes.to_vec().into()).expect("a change"))
+            .collect();
+        let (end, admissions) = shown.split_last().expect("the end at least");
+        assert!(end.set.contains_key("left") && end.path == member_path(&me));
+        let expected: Vec<_> = (14..=20).map(|n| member_path(&key(n).node_id())).collect();
+        assert_eq!(admissions.iter().map(|c| c.path.clone()).collect::<Vec<_>>(), expected);
+        let encoded = past.encode();
+        assert!(encoded.len() < PAST_BYTES_MAX / 4);
+        assert_eq!(LastMembership::decode(&encoded), Some(past));
+        assert_eq!(LastMembership::decode(b"something else"), None);
+    }
+
+    /// An upgraded node must be able to read its old record.
+    #[test]
+    fn disk_format_is_stable() {
+        let past = LastMembership {
+            datacenter: DataCenterId([1; 16]),
+            how: "left North: root on pve-1".into(),
+            evidence: [b"one".to_vec(), b"two".to_vec()].map(ByteBuf::from).into(),
+        };
+        let golden = "83aa6461746163656e746572c41001010101010101010101010101010101\
+                      a3686f77b96c656674204e6f7274683a20726f6f74206f6e207076652d31\
+                      a865766964656e636592c4036f6e65c40374776f";
+        assert_eq!(data_encoding::HEXLOWER.encode(&past.encode()), golden);
+        assert_eq!(LastMembership::decode(&past.encode()), Some(past));
+    }
+}

@@ -1,0 +1,57 @@
+//! Checks that a member is absent before a joiner may take over its name or key.
+
+use peerage_cluster::admission::refusal::Refusal;
+use peerage_cluster::admission::verdict::ValidatedJoin;
+use peerage_types::address::Address;
+use peerage_types::id::NodeId;
+
+use super::admit::Admitter;
+use super::transport::{AdmissionTransport, Presence};
+
+impl<S: AdmissionTransport> Admitter<S> {
+    /// Rejects a joiner whose key belongs to a running member. A member may rejoin after a crash,
+    /// but if its agent is alive, the joiner is a clone.
+    pub(super) async fn check_not_cloned(&self, joiner: NodeId) -> Result<(), Refusal> {
+        let place = match joiner == self.me {
+            true => Some("on the host that was asked".to_owned()),
+            false => self.surroundings.lives(joiner).await,
+        };
+        let name = self.roster().name_of(&joiner);
+        place.map_or(Ok(()), |place| Err(Refusal::Copy { name, place }))
+    }
+
+    /// Checks that the member to be replaced is gone: it must not respond, and this node must not
+    /// be the partitioned one.
+    pub(super) async fn check_gone(&self, judged: &ValidatedJoin) -> Result<(), Refusal> {
+        let Some(holder) = judged.replaces else { return Ok(()) };
+        let presence = match holder == self.me {
+            true => Presence::There("it is the node that was asked".to_owned()),
+            false => self.surroundings.presence(holder).await,
+        };
+        let roster = self.roster();
+        let (name, short) = (judged.name.to_string(), holder.short());
+        let why = match presence {
+            Presence::There(why) => {
+                let addresses = roster.member(&holder).map(|member| member.addresses.as_slice());
+                let addresses = addresses.unwrap_or_default().iter().map(Address::to_string);
+                let addresses = addresses.collect();
+                return Err(Refusal::NotGone { name, holder: short, why, addresses });
+            }
+            Presence::Lately(why) => why,
+            Presence::Gone => {
+                let others = roster.others(self.me).filter(|other| *other != holder).count();
+                let alive = self.surroundings.alive().len();
+                // Require a majority, so that neither half of an even split replaces a member.
+                if others == 0 || alive * 2 > others {
+                    return Ok(());
+                }
+                format!(
+                    "{} sees only {alive} of {others} other members, so it cannot be sure; \
+                     `peerage remove` takes out those that are gone",
+                    roster.name_of(&self.me)
+                )
+            }
+        };
+        Err(Refusal::MaybeGone { name, holder: short, why })
+    }
+}

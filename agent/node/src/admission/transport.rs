@@ -1,0 +1,49 @@
+//! The network interface that admission depends on.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use peerage_cluster::admission::exchange::{InviteUsageRequest, InviteUsageResponse};
+use peerage_types::id::NodeId;
+use peerage_types::skew::ClockOff;
+
+/// The mesh operations needed to admit a node.
+pub trait AdmissionTransport: Send + Sync + 'static {
+    /// Dials a node from a fresh port, as an unrelated host would, and disconnects.
+    fn dial_back(
+        &self,
+        node: NodeId,
+        address: SocketAddr,
+    ) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// Asks a member how often an invitation has been used. Returns `None` if it does not respond.
+    fn ask_uses(
+        &self,
+        member: NodeId,
+        question: InviteUsageRequest,
+    ) -> impl Future<Output = Option<InviteUsageResponse>> + Send;
+
+    /// Returns the other members that are believed to be alive.
+    fn alive(&self) -> BTreeSet<NodeId>;
+
+    /// Returns this node's clock offset, if its clock is known to be wrong.
+    fn clock_off(&self) -> Option<ClockOff>;
+
+    /// Describes where an agent with this member's key is running as that member. Returns `None` if
+    /// none responds.
+    fn lives(&self, member: NodeId) -> impl Future<Output = Option<String>> + Send;
+
+    /// Checks whether a member is present, dialling it if there is no other evidence.
+    fn presence(&self, member: NodeId) -> impl Future<Output = Presence> + Send;
+}
+
+/// The presence of a member that a joiner wants to replace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Presence {
+    /// The member is down and does not respond to a dial.
+    Gone,
+    /// The member is absent but may return soon. Holds the reason.
+    Lately(String),
+    /// The member is present. Holds the evidence.
+    There(String),
+}

@@ -1,0 +1,99 @@
+//! Validates a join request against the current roster and builds the edits that admit the joiner.
+
+use std::net::SocketAddr;
+
+use peerage_cluster::admission::refusal::Refusal;
+use peerage_cluster::admission::verdict::{
+    Binding, JoinRequest, JoinValidator, ValidatedJoin, validate_join,
+};
+use peerage_cluster::invitation::Invitation;
+use peerage_cluster::roster::{Roster, invite_path, member_path};
+use peerage_cluster::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::skew::ClockOff;
+
+use crate::replica::Edits;
+
+/// A join request with its connection details.
+#[derive(Clone)]
+pub(super) struct JoinAttempt {
+    pub(super) request: JoinRequest,
+    pub(super) joiner: NodeId,
+    pub(super) binding: Binding,
+    /// The source address of the joiner's packets.
+    pub(super) remote: SocketAddr,
+}
+
+/// The inputs for validating a join request, other than the roster.
+pub(super) struct AdmissionContext {
+    pub(super) me: NodeId,
+    pub(super) datacenter: DataCenterId,
+    pub(super) wall_ms: u64,
+    pub(super) clock_off: Option<ClockOff>,
+}
+
+impl AdmissionContext {
+    /// Decides whether to admit the joiner, and under which name.
+    pub(super) fn validate(
+        &self,
+        roster: &Roster,
+        attempt: &JoinAttempt,
+    ) -> Result<ValidatedJoin, Refusal> {
+        let member = JoinValidator {
+            me: self.me,
+            name: &roster.name_of(&self.me),
+            datacenter: self.datacenter,
+            roster,
+            wire_version: WIRE_VERSION,
+            wire_version_oldest: WIRE_VERSION_OLDEST,
+            wall_ms: self.wall_ms,
+            clock_off: self.clock_off,
+        };
+        validate_join(&member, &attempt.request, attempt.joiner, &attempt.binding)
+    }
+
+    /// Returns the edits of an admission: the invitation if it is not recorded yet, the removal of
+    /// a replaced member, and the admission itself.
+    pub(super) fn admission_edits(
+        &self,
+        roster: &Roster,
+        judged: &ValidatedJoin,
+        attempt: &JoinAttempt,
+        seen: &[SocketAddr],
+    ) -> Edits {
+        let JoinAttempt { request, joiner, .. } = attempt;
+        // An existing member is admitted again, because it may have left without this node knowing,
+        // and the later record wins. It still counts only against the invitation with which it
+        // first joined.
+        let member = roster.member(joiner).filter(|member| member.is_current());
+        let invite = member.map_or(Some(judged.terms.invite), |member| member.invite);
+        let at_ms = self.wall_ms;
+        let edit = roster.admission(joiner, &judged.name, &request.addresses, invite, at_ms);
+        let edit = roster.with_observed_addresses(joiner, seen, edit);
+        let mut edits = Edits::new();
+        if let Some(invitation) = unrecorded_invitation(roster, request) {
+            let path = invite_path(&invitation.terms().invite);
+            edits.push((path, Roster::invite_edit(&invitation)));
+        }
+        let edit = match &judged.replaces {
+            Some(replaced) => {
+                // The joiner takes over the name only if its admission directly follows the
+                // removal.
+                edits.push((member_path(replaced), roster.removal(self.me, at_ms)));
+                Roster::in_place_of(replaced, edit)
+            }
+            None => edit,
+        };
+        edits.push((member_path(joiner), edit));
+        edits
+    }
+}
+
+/// Returns the request's invitation if it is not recorded here. Its issuer may have disappeared
+/// with the only record, and all members need to know its use limit.
+fn unrecorded_invitation(roster: &Roster, request: &JoinRequest) -> Option<Invitation> {
+    let signature = request.terms_signature.as_slice().try_into().ok()?;
+    let invitation = Invitation::verify(&request.terms, signature).ok()?;
+    let record = roster.invite(&invitation.terms().invite);
+    record.is_none_or(|record| record.terms.is_none()).then_some(invitation)
+}

@@ -1,0 +1,214 @@
+//! The events shown by `peerage events`, and their messages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_cluster::roster::{MembershipStamp, Roster, RosterEvent};
+use peerage_crdt::{Path, SignedChange};
+use peerage_model::access::Access;
+use peerage_swim::liveness::{LivenessEvent, RecoveryKind, State, StateReason};
+use peerage_types::id::NodeId;
+use peerage_types::time::HumanDuration;
+use serde_json::{Value, json};
+
+/// Maximum number of fields listed for a change.
+const FIELDS_LISTED_MAX: usize = 16;
+
+/// A cluster event, as observed by this node.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FeedEvent {
+    /// The machine-readable event kind.
+    pub kind: &'static str,
+    /// The name of the node that it is about.
+    pub node: Option<String>,
+    /// A human-readable description, including the evidence.
+    pub message: String,
+    /// Details that depend on the kind.
+    pub data: Value,
+}
+
+impl FeedEvent {
+    /// Returns the approximate size in bytes.
+    pub fn bytes(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 512;
+        OVERHEAD_BYTES + self.message.len()
+    }
+
+    /// Creates an event about this node, or about a member as observed only by this node.
+    pub fn local(kind: &'static str, name: &str, message: String) -> Self {
+        Self { kind, node: Some(name.to_owned()), message, data: Value::Null }
+    }
+
+    /// Creates the event for a roster change.
+    pub fn of_roster(event: &RosterEvent, roster: &Roster) -> Self {
+        let named = |kind, name: &str, id: NodeId, message| Self {
+            kind,
+            node: Some(name.to_owned()),
+            message,
+            data: json!({ "id": id }),
+        };
+        match event {
+            RosterEvent::Joined(member) => {
+                let by = roster.name_of(&member.admitted_by);
+                let message = format!("{} joined, admitted by {by}", member.name);
+                let data = json!({ "id": member.id, "stamp": member.admitted.to_string() });
+                Self { data, ..named("joined", &member.name, member.id, message) }
+            }
+            RosterEvent::Left(member, ending) => {
+                let on = roster.name_of(&ending.by);
+                let message = format!("{} left: {} on {on}", member.name, ending.who);
+                let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
+                Self { data, ..named("left", &member.name, member.id, message) }
+            }
+            RosterEvent::Removed(member, ending) => {
+                let on = roster.name_of(&ending.by);
+                let message = format!("{} was removed: {} on {on}", member.name, ending.who);
+                let data = json!({ "id": member.id, "ended_ms": ending.at_ms });
+                Self { data, ..named("removed", &member.name, member.id, message) }
+            }
+            RosterEvent::Objected(member, asked) => {
+                let (name, who) = (&member.name, asked.describe(roster));
+                let message = format!(
+                    "{name} objects to its removal, which {who} asked for: it stays until another \
+                     member says so, too (`peerage members confirm {name}`)"
+                );
+                named("objected", name, member.id, message)
+            }
+            RosterEvent::DataCenterRenamed(before) => {
+                let message =
+                    format!("the Data Center {before} is now named {}", roster.datacenter_name);
+                Self { kind: "renamed", node: None, message, data: Value::Null }
+            }
+            RosterEvent::Renamed(member, before) => {
+                let message = match roster.name_conflict_winner(member) {
+                    None => format!("{before} is now named {}", member.name),
+                    Some(holder) => format!(
+                        "{before} shows as {} now: {} has the name {}, and had it earlier; \
+                         `peerage rename {} NEW` gives it another",
+                        member.name,
+                        holder.id.short(),
+                        member.given_name,
+                        member.name
+                    ),
+                };
+                named("renamed", &member.name, member.id, message)
+            }
+            RosterEvent::Unaccepted(member) => {
+                let (name, why) = (&member.name, roster.why_unaccepted(member));
+                let message = format!(
+                    "{name} cannot admit nodes until it is accepted: {}; `peerage members accept \
+                     {name}` if it is to stay, `peerage remove {name}` if not",
+                    why.unwrap_or_default()
+                );
+                named("unaccepted", name, member.id, message)
+            }
+            RosterEvent::Accepted(member) => {
+                let message = match &member.accepted {
+                    Some(MembershipStamp { by, who, .. }) => {
+                        let on = roster.name_of(by);
+                        format!("{} was accepted: {who} on {on}", member.name)
+                    }
+                    None => format!("{} is accepted with the one it came in by", member.name),
+                };
+                named("accepted", &member.name, member.id, message)
+            }
+        }
+    }
+
+    /// Creates the event for a liveness change.
+    pub fn of_liveness(event: &LivenessEvent, roster: &Roster) -> Self {
+        let name = roster.name_of(&event.node);
+        let kind = match event.to {
+            State::Unknown => "unknown",
+            State::Alive => "alive",
+            State::Suspect => "suspect",
+            State::Down => "down",
+            State::Left => "stopped",
+        };
+        let why = reason(&event.why, roster);
+        let message = match event.why {
+            StateReason::Back { .. } => format!("{name} {why}"),
+            _ => format!("{name} {kind}: {why}"),
+        };
+        let restarted = matches!(event.why, StateReason::Back { how: RecoveryKind::Restarted, .. });
+        Self {
+            kind,
+            message,
+            node: Some(name),
+            data: json!({ "id": event.node, "was": event.from.to_string(), "restarted": restarted }),
+        }
+    }
+
+    /// Creates the event for an access-control change. Returns `None` if the change is not worth
+    /// reporting.
+    pub fn of_access(change: &SignedChange, access: &Access, roster: &Roster) -> Option<Self> {
+        let message = access.describe_change(change, roster)?;
+        let node = Some(roster.name_of(&change.dot.writer.node));
+        let data = json!({ "stamp": change.stamp().to_string() });
+        Some(Self { kind: "access", node, message, data })
+    }
+
+    /// Returns the event for an explicit approval of where the secrets of `path` go.
+    pub(crate) fn of_approval(change: &SignedChange, path: &Path, roster: &Roster) -> Self {
+        let (who, on) = (&change.actor.who, roster.name_of(&change.dot.writer.node));
+        let message =
+            format!("{path}: the destination of its secrets was approved by {who} on {on}");
+        let data = json!({ "path": path, "stamp": change.stamp().to_string() });
+        Self { kind: "secrets", node: Some(on), message, data }
+    }
+
+    /// Creates the event for a trial that expired unconfirmed, so that its fields reverted.
+    pub fn of_ended_trial(trial: &SignedChange, roster: &Roster) -> Self {
+        let on = roster.name_of(&trial.dot.writer.node);
+        let fields = trial.touched_fields().map(|field| field.as_str()).take(FIELDS_LISTED_MAX);
+        let fields = fields.collect::<Vec<_>>().join(", ");
+        let message = format!(
+            "{}: {fields} as before again: nobody confirmed the trial of {} on {on}",
+            trial.path, trial.actor.who
+        );
+        let data = json!({ "path": trial.path, "stamp": trial.stamp().to_string() });
+        Self { kind: "settings", node: Some(on), message, data }
+    }
+
+    /// Creates the event for a settings change that was written on the node named `on`.
+    pub fn of_change(change: &SignedChange, on: String) -> Self {
+        let who = &change.actor.who;
+        let touched = change.set.keys().chain(&change.unset).map(|field| field.as_str());
+        let touched = touched.take(FIELDS_LISTED_MAX).collect::<Vec<_>>();
+        let message = if let Some(trial) = &change.trial {
+            let lasts = trial.until_ms.saturating_sub(change.at.wall_ms());
+            let (fields, lasts) = (touched.join(", "), HumanDuration(Duration::from_millis(lasts)));
+            format!("{}: {fields} tried by {who} on {on}, for {lasts}", change.path)
+        } else if change.remove {
+            format!("{} removed by {who} on {on}", change.path)
+        } else {
+            format!("{}: {} by {who} on {on}", change.path, touched.join(", "))
+        };
+        let data = json!({
+            "path": change.path, "fields": touched, "stamp": change.stamp().to_string(),
+        });
+        Self { kind: "settings", node: Some(on), message, data }
+    }
+
+    /// Summarizes a large batch of changes as one event per user and node.
+    pub fn of_many_changes<'c>(
+        changes: impl Iterator<Item = &'c SignedChange>,
+        roster: &Roster,
+    ) -> Vec<Self> {
+        let mut counts: BTreeMap<(NodeId, &str), usize> = BTreeMap::new();
+        for change in changes {
+            *counts.entry((change.dot.writer.node, &change.actor.who)).or_default() += 1;
+        }
+        let to_event = |((node, who), count): ((NodeId, &str), usize)| {
+            let on = roster.name_of(&node);
+            let message = format!("{count} documents: written or removed by {who} on {on}");
+            Self { kind: "settings", node: Some(on), message, data: json!({ "documents": count }) }
+        };
+        counts.into_iter().map(to_event).collect()
+    }
+}
+
+/// Describes the reason for a node's liveness state, using node names instead of ids.
+pub fn reason(why: &StateReason, roster: &Roster) -> String {
+    why.describe(|node| roster.name_of(node))
+}

@@ -1,0 +1,310 @@
+//! Clock skew detection: compares this node's wall clock with its peers', and blocks writes if it
+//! is far off.
+//!
+//! Every hello carries a timestamp, and a few peers are queried every 100 s. If the local clock is
+//! stepped, as detected against the monotonic clock, all samples are discarded and peers are
+//! queried immediately. Writes therefore resume within a round trip of the clock being corrected.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_cluster::wire::{ClockReading, StreamKind};
+use peerage_host::clock::Clock;
+use peerage_mesh::{self as mesh, Mesh, Session, read_frame, write_response};
+use peerage_types::id::NodeId;
+use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::skew::{ClockOff, ClockOffset, Estimate, Level, Skew, may_be_delay};
+use peerage_types::time::{HumanDuration, Now};
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tracing::{debug, info};
+
+use super::inbound::SharedReceiver;
+use super::node_meta::NodeMetaHandle;
+use super::tasks::Tasks;
+use crate::notices::Notices;
+use crate::replica::ReplicaHandle;
+
+/// Interval for querying a few peers' clocks.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(100);
+
+/// Number of peers queried per interval, and after a step of the local clock.
+const SAMPLE_PEERS: usize = 3;
+const SAMPLE_PEERS_AFTER_STEP: usize = 5;
+
+/// Timeout for a peer's response. A slow response would be imprecise anyway.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Interval for detecting steps of the local clock, and the smallest step detected.
+const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STEP_MIN_MS: u64 = 300;
+
+/// Capacity of the sample queue. Dropped samples are taken again later.
+const MEASUREMENTS_MAX: usize = 64;
+
+/// The hint for a wrong clock.
+pub const CLOCK_HINT: &str = "set the clock of this host: `timedatectl set-ntp true`, or \
+                              `chronyc makestep`; nothing else needs to be done";
+
+/// The state of this node's clock relative to its peers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ClockSkewStatus {
+    /// The estimated offset. `None` without samples.
+    pub estimate: Option<Estimate>,
+    /// Whether the offset causes a warning or blocks writes.
+    pub level: Level,
+}
+
+impl ClockSkewStatus {
+    /// Returns the offset if it is large enough to block writes.
+    pub fn blocking_offset(&self) -> Option<ClockOff> {
+        let estimate = self.estimate.filter(|_| self.level == Level::Refusing)?;
+        Some(ClockOff { estimate })
+    }
+
+    /// Returns a warning for the operator, or `None` if the clock is fine.
+    pub fn warning(&self) -> Option<String> {
+        let off = self.estimate.map(|estimate| ClockOff { estimate })?;
+        match self.level {
+            Level::Good => None,
+            Level::Warned if off.estimate.peers == 1 => {
+                Some(format!("{off}: one of the two is wrong"))
+            }
+            Level::Warned => Some(off.to_string()),
+            Level::Refusing => Some(format!("{off}: nothing is written here until it is right")),
+        }
+    }
+}
+
+/// A batch of clock samples.
+#[derive(Debug)]
+struct Measurements {
+    /// How far each peer's clock is ahead of this node's.
+    ahead_ms: Vec<(NodeId, i64)>,
+    /// The number of local clock steps before these samples were taken.
+    era: u64,
+    /// Whether these are all responses of a query round, to be evaluated together.
+    is_round: bool,
+}
+
+/// The consumers of the clock status: local watchers, the node metadata, the replica (which blocks
+/// writes) and the notices.
+pub(super) struct ClockStatusSinks {
+    pub(super) status: watch::Sender<ClockSkewStatus>,
+    pub(super) node_meta: NodeMetaHandle,
+    pub(super) replica: ReplicaHandle,
+    pub(super) notices: Notices,
+}
+
+impl ClockStatusSinks {
+    /// Publishes the clock status to all consumers.
+    fn publish(&self, now: ClockSkewStatus) {
+        self.status.send_replace(now);
+        self.node_meta.update(|own| {
+            own.clock_ahead_ms = now.estimate.map(|estimate| estimate.ahead_ms);
+        });
+        self.replica.refuse_writes(now.blocking_offset());
+        let state = now.warning().map(|warning| NoticeText::new(warning, CLOCK_HINT));
+        let is_refusing = u8::from(now.level == Level::Refusing);
+        self.notices.set(NoticeKind::Clock, state.map(|state| state.grade(is_refusing)));
+    }
+}
+
+/// The task that monitors clock skew.
+pub(super) struct ClockSkewMonitor {
+    mesh: Mesh,
+    members: watch::Receiver<BTreeSet<NodeId>>,
+    clock: Clock,
+    skew: Skew,
+    era: u64,
+    /// The peers without a reliable sample. Bounded by the roster.
+    unsure: BTreeSet<NodeId>,
+    listeners: ClockStatusSinks,
+    tasks: Tasks,
+    measured: mpsc::Sender<Measurements>,
+    measurements: mpsc::Receiver<Measurements>,
+}
+
+impl ClockSkewMonitor {
+    /// Creates a monitor that compares `clock` with those of the other `members`.
+    pub(super) fn new(
+        mesh: Mesh,
+        members: watch::Receiver<BTreeSet<NodeId>>,
+        clock: Clock,
+        listeners: ClockStatusSinks,
+        tasks: Tasks,
+    ) -> Self {
+        let (measured, measurements) = mpsc::channel(MEASUREMENTS_MAX);
+        let (skew, era, unsure) = (Skew::default(), 0, BTreeSet::new());
+        Self { mesh, members, clock, skew, era, unsure, listeners, tasks, measured, measurements }
+    }
+
+    /// Monitors the skew and serves clock queries until the membership ends.
+    pub(super) async fn run(mut self, questions: SharedReceiver<Session>) {
+        let mut questions = questions.lock().await;
+        let mut events = self.mesh.events();
+        let mut looks = tokio::time::interval(STEP_CHECK_INTERVAL);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut offset_ms = offset_ms(self.clock.now());
+        let mut ask_at = Instant::now() + SAMPLE_INTERVAL;
+        for status in self.mesh.peers() {
+            self.on_passive_sample(status.peer, status.clock_ahead_ms);
+        }
+        loop {
+            tokio::select! {
+                Some(Measurements { ahead_ms, era, is_round }) = self.measurements.recv() => {
+                    if era == self.era {
+                        for (peer, ahead_ms) in ahead_ms {
+                            match is_round {
+                                true => self.record_sample(peer, ahead_ms),
+                                false => self.on_passive_sample(peer, Some(ahead_ms)),
+                            }
+                        }
+                        if is_round {
+                            self.evaluate();
+                        }
+                    }
+                }
+                event = events.recv() => match event {
+                    Ok(mesh::Event::Connected { peer, .. }) => {
+                        let status = self.mesh.peer(peer);
+                        status.iter().for_each(|status| self.on_passive_sample(peer, status.clock_ahead_ms));
+                    }
+                    Ok(_) | Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => return,
+                },
+                question = questions.recv() => match question {
+                    Some(question) => self.serve_query(question),
+                    None => return,
+                },
+                _ = looks.tick() => {
+                    let before = std::mem::replace(&mut offset_ms, self::offset_ms(self.clock.now()));
+                    let was_set = before.abs_diff(offset_ms) >= STEP_MIN_MS;
+                    if was_set {
+                        let by_ms = offset_ms - before;
+                        let way = if by_ms < 0 { "back" } else { "forward" };
+                        let by = HumanDuration::ms(by_ms.unsigned_abs());
+                        info!("the clock of this host was set {way} by {by}");
+                        self.era += 1;
+                        self.skew.on_clock_step();
+                    }
+                    if was_set || Instant::now() >= ask_at {
+                        ask_at = Instant::now() + SAMPLE_INTERVAL.mul_f64(rand::rng().random_range(0.8..1.2));
+                        let peers = self.mesh.peers();
+                        let asked = peers.sample(&mut rand::rng(), if was_set { SAMPLE_PEERS_AFTER_STEP } else { SAMPLE_PEERS });
+                        self.query_peers(asked.map(|status| status.peer).collect());
+                    }
+                    // Samples from peers' queries arrive one at a time, so evaluate them once per
+                    // tick, or when the unsure peers have responded.
+                    match std::mem::take(&mut self.unsure) {
+                        unsure if unsure.is_empty() => self.evaluate(),
+                        unsure => self.query_peers(unsure.into_iter().collect()),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Records a clock offset from a peer's hello or query. If the message was delayed, queries the
+    /// peer instead. If it may have been delayed, defers the query to the next tick, so that many
+    /// messages cause only one query.
+    fn on_passive_sample(&mut self, peer: NodeId, ahead_ms: Option<i64>) {
+        match ahead_ms {
+            Some(ahead_ms) if may_be_delay(ahead_ms) => _ = self.unsure.insert(peer),
+            Some(ahead_ms) => self.record_sample(peer, ahead_ms),
+            None => self.query_peers(vec![peer]),
+        }
+    }
+
+    fn record_sample(&mut self, peer: NodeId, ahead_ms: i64) {
+        self.skew.record_offset(peer, ahead_ms, self.clock.now().mono);
+    }
+
+    /// Evaluates the samples and publishes the status if it has changed.
+    fn evaluate(&mut self) {
+        let level = self.skew.update_level(&self.members.borrow(), self.clock.now().mono);
+        let before = *self.listeners.status.borrow();
+        // Without a new estimate, keep the one that caused the current level.
+        let stale = before.estimate.filter(|_| level != Level::Good);
+        let now = ClockSkewStatus { estimate: self.skew.estimate().or(stale), level };
+        if now != before {
+            self.listeners.publish(now);
+        }
+    }
+
+    /// Queries each of these peers for its clock, in the background.
+    fn query_peers(&self, asked: Vec<NodeId>) {
+        let (mesh, clock) = (self.mesh.clone(), self.clock);
+        let (measured, era) = (self.measured.clone(), self.era);
+        self.tasks.spawn(async move {
+            let asking = asked.into_iter().map(|peer| {
+                let mesh = mesh.clone();
+                async move { Some((peer, query_clock(&mesh, peer, clock).await?)) }
+            });
+            let answers = futures_util::future::join_all(asking).await;
+            let ahead_ms = answers.into_iter().flatten().collect();
+            // If the queue is full, these samples are dropped and the next round takes new ones.
+            let _ = measured.try_send(Measurements { ahead_ms, era, is_round: true });
+        });
+    }
+
+    /// Responds to a clock query, and takes a sample from the query's timestamp.
+    fn serve_query(&self, question: Session) {
+        let Session { from, mut send, mut recv } = question;
+        let way = self.mesh.peer(from).map_or(Duration::ZERO, |peer| peer.rtt / 2);
+        let (clock, measured, era) = (self.clock, self.measured.clone(), self.era);
+        self.tasks.spawn(async move {
+            let kind = StreamKind::Clock;
+            let exchange = async {
+                let question = read_frame(&mut recv, kind.frame_bytes_max()).await?;
+                let now = clock.now();
+                let answer = ClockReading { wall_ms: now.wall_ms };
+                write_response(&mut send, kind, &answer.encode()).await?;
+                // An empty query has no timestamp and is only a liveness probe.
+                let theirs = question.and_then(|q| ClockReading::decode(&q).ok());
+                Ok::<_, mesh::FrameError>(
+                    theirs.map(|t| ahead_ms(answer, t.wall_ms, way).saturating_neg()),
+                )
+            };
+            match timeout(RESPONSE_TIMEOUT, exchange).await {
+                Ok(Ok(Some(ahead_ms))) => {
+                    let ahead_ms = vec![(from, ahead_ms)];
+                    let _ = measured.try_send(Measurements { ahead_ms, era, is_round: false });
+                }
+                Ok(Ok(None)) => {}
+                other => debug!(peer = %from.short(), ?other, "a clock query failed"),
+            }
+        });
+    }
+}
+
+/// Returns how far a peer's clock is ahead, or `None` if it does not respond.
+async fn query_clock(mesh: &Mesh, peer: NodeId, clock: Clock) -> Option<i64> {
+    let asked = clock.now();
+    let question = ClockReading { wall_ms: asked.wall_ms }.encode();
+    let answer = mesh.request(peer, StreamKind::Clock, &question, RESPONSE_TIMEOUT).await;
+    let (answer, took) = answer.ok()?;
+    let theirs = ClockReading::decode(&answer).ok()?;
+    Some(ahead_ms(theirs, asked.wall_ms, took / 2))
+}
+
+/// Returns how far `theirs` is ahead of our clock, given that it was read `later`.
+fn ahead_ms(theirs: ClockReading, ours_ms: u64, later: Duration) -> i64 {
+    let ahead = i128::from(theirs.wall_ms) - i128::from(ours_ms) - later.as_millis() as i128;
+    ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}
+
+/// Returns the wall clock minus the monotonic clock, which changes when the clock is stepped.
+fn offset_ms(now: Now) -> i64 {
+    now.wall_ms as i64 - now.mono.as_millis() as i64
+}
+
+/// Returns a warning about a member's clock offset, or `None` if it is small enough.
+pub fn member_warning(ahead_ms: i64) -> Option<String> {
+    let is_off = ahead_ms.unsigned_abs() >= peerage_types::skew::WARN_AT.as_millis() as u64;
+    is_off
+        .then(|| format!("its clock is {} the others'; set it there (NTP)", ClockOffset(ahead_ms)))
+}

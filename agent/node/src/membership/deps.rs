@@ -1,0 +1,101 @@
+//! The dependencies of a membership, and its initial hello and metadata.
+
+use std::sync::Arc;
+
+use peerage_cluster::wire::{Hello, WIRE_VERSION};
+use peerage_crdt::{Replica, SignedChange};
+use peerage_host::clock::Clock;
+use peerage_host::links::NetworkStateFn;
+use peerage_mesh::Mesh;
+use peerage_model::node_meta::NodeMeta;
+use peerage_types::address::Address;
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
+use serde_bytes::ByteBuf;
+use tokio::sync::{mpsc, watch};
+
+use super::end::MembershipEnd;
+use super::inbound::Inbound;
+use super::node_meta::host::HostSampler;
+use crate::feed::{Feed, FeedEvent};
+use crate::notices::Notices;
+
+/// The dependencies needed to start a membership.
+pub struct MembershipDeps<D> {
+    /// This node's key.
+    pub key: Keypair,
+    /// The agent's boot number.
+    pub boot: u64,
+    /// Distinguishes this boot from that of another host with the same key.
+    pub instance: u64,
+    /// The machine fingerprint, if known.
+    pub machine: Option<Vec<u8>>,
+    /// The version of the agent.
+    pub version: String,
+    /// A watch channel of this node's addresses, best first.
+    pub addresses: watch::Receiver<Vec<Address>>,
+    /// Maximum size of the active view.
+    pub connections: usize,
+    /// The clock.
+    pub clock: Clock,
+    /// Samples the host's metrics.
+    pub look: HostSampler,
+    /// Reads the state of the host's network.
+    pub network: NetworkStateFn,
+    /// The replica, as loaded from disk.
+    pub replica: Replica,
+    /// The disk.
+    pub disk: Arc<D>,
+    /// The mesh.
+    pub mesh: Mesh,
+    /// The queues of incoming mesh traffic.
+    pub inbound: Inbound,
+    /// The feed for settings changes.
+    pub changes: Feed<SignedChange>,
+    /// The feed for events.
+    pub happenings: Feed<FeedEvent>,
+    /// This node's notices: conditions that need an operator.
+    pub notices: Notices,
+    /// Receives a message when this node is no longer a member or its disk has failed.
+    pub ended: mpsc::Sender<MembershipEnd>,
+}
+
+impl<D> MembershipDeps<D> {
+    /// Returns this node's initial metadata.
+    pub(super) fn node_meta(&self) -> NodeMeta {
+        NodeMeta {
+            version: Some(self.version.clone()),
+            boot: Some(self.boot),
+            started_ms: Some(started_ms(self.clock.now())),
+            addresses: self.addresses.borrow().iter().map(Address::to_string).collect(),
+            ..NodeMeta::default()
+        }
+    }
+
+    /// Returns the initial hello, without the fields that depend on the roster.
+    pub(super) fn hello(&self) -> Hello {
+        Hello {
+            wire_version: WIRE_VERSION,
+            datacenter: self.replica.datacenter(),
+            name: String::new(),
+            boot: self.boot,
+            wall_ms: 0,
+            addresses: self.addresses.borrow().clone(),
+            proof: Vec::new(),
+            supersedes: None,
+            carries: true,
+            instance: Some(self.instance),
+            machine: self.machine.clone().map(ByteBuf::from),
+            only_looks: false,
+            beside: None,
+            word: None,
+            digest: None,
+            version: Some(self.version.clone()),
+        }
+    }
+}
+
+/// Returns the agent's start time according to the current wall clock, saturating at zero.
+fn started_ms(now: Now) -> u64 {
+    now.wall_ms.saturating_sub(now.mono.as_millis() as u64)
+}

@@ -1,0 +1,29 @@
+//! Publishes membership events to the event feed.
+
+use peerage_host::clock::Clock;
+
+use crate::feed::{Feed, FeedEvent};
+
+/// The sink for membership events.
+#[derive(Clone)]
+pub struct EventSink {
+    feed: Feed<FeedEvent>,
+    clock: Clock,
+}
+
+impl EventSink {
+    /// Creates a sink that timestamps events with `clock`.
+    pub(super) fn new(feed: Feed<FeedEvent>, clock: Clock) -> Self {
+        Self { feed, clock }
+    }
+
+    /// Publishes an event with the current time.
+    pub(super) fn publish(&self, event: FeedEvent) {
+        self.feed.publish(event, self.clock.now().wall_ms);
+    }
+
+    /// Publishes an event about a member, as observed by this node.
+    pub fn publish_about(&self, member: &str, kind: &'static str, message: String) {
+        self.publish(FeedEvent::local(kind, member, message));
+    }
+}

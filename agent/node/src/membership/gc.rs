@@ -1,0 +1,337 @@
+//! Tombstone garbage collection: agrees on a GC watermark with all members
+//! ([`peerage_crdt::gc_watermark`]).
+//!
+//! Periodically, one member asks all others to confirm that they have stored the same changes. The
+//! proposer is derived from the time and the last round, so no fixed coordinator is needed. While
+//! any member is offline no round succeeds, and tombstones accumulate until it returns or is
+//! removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream;
+use peerage_cluster::roster::Roster;
+use peerage_cluster::wire::{StreamCode, StreamKind};
+use peerage_crdt::sync::{GcRequest, GcResponse};
+use peerage_crdt::{GcAck, GcCertificate, GcProposal, GcRejection, Membership, Replica, Writer};
+use peerage_host::clock::Clock;
+use peerage_mesh::{Mesh, Session, read_frame, write_response};
+use peerage_types::backoff::Backoff;
+use peerage_types::codec::DecodeError;
+use peerage_types::id::NodeId;
+use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::time::HumanDuration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+use super::active_view::send_gc_request;
+use super::inbound::SharedReceiver;
+use super::members::Members;
+use super::tasks::Tasks;
+use crate::notices::Notices;
+use crate::replica::ReplicaHandle;
+
+/// Interval between GC rounds in a small cluster. It doubles at 100 members, since each round
+/// messages every member.
+const GC_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Retry backoff after a full GC has been requested.
+const FULL_GC_RETRY: Backoff = Backoff::new(Duration::from_secs(5), GC_INTERVAL);
+
+/// Minimum age of a change in a proposal, so that it has reached all members.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
+
+/// Timeout for a member's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of concurrent requests.
+const CONCURRENT_REQUESTS: usize = 32;
+
+/// Maximum number of proposals per round. A proposal is repeated if it would close a writer that a
+/// member still uses.
+const TRIES: usize = 4;
+
+/// How long a member may be offline before a notice warns that GC is blocked.
+const AWAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The result of a GC round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GcRoundOutcome {
+    /// There is nothing to collect.
+    Nothing,
+    /// All members agreed. There may be more to collect.
+    Agreed,
+    /// The members are not in sync yet.
+    NotYet,
+}
+
+/// Runs GC rounds with the other members.
+#[derive(Clone)]
+pub struct GcCoordinator {
+    members: Members,
+    replica: ReplicaHandle,
+    mesh: Mesh,
+    clock: Clock,
+    /// Notified to request a full GC, which includes recent tombstones.
+    all: Arc<Notify>,
+}
+
+impl GcCoordinator {
+    pub(super) fn new(members: Members, replica: ReplicaHandle, mesh: Mesh, clock: Clock) -> Self {
+        Self { members, replica, mesh, clock, all: Arc::default() }
+    }
+
+    /// Requests collection of all tombstones, as soon as all members are reachable.
+    pub fn request_full_gc(&self) {
+        self.all.notify_one();
+    }
+
+    /// Proposes a GC round whenever it is this node's turn.
+    pub(super) async fn run(self, notices: Notices) {
+        let mut away_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+        // Whether a full GC is pending.
+        let (mut all, mut tries) = (false, 0);
+        loop {
+            let others = self.members.roster().others(self.members.me).count();
+            let every = GC_INTERVAL.mul_f64(1.0 + others as f64 / 100.0);
+            let wait = if all { FULL_GC_RETRY.wait(tries) } else { every };
+            tokio::select! {
+                () = sleep(wait.mul_f64(rand::random_range(0.9..1.1))) => {}
+                () = self.all.notified() => (all, tries) = (true, 0),
+            }
+            let (roster, reached) = (self.members.roster(), self.members.alive());
+            let away = roster.others(self.members.me).filter(|node| !reached.contains(node));
+            let away: BTreeSet<NodeId> = away.collect();
+            away_since.retain(|node, _| away.contains(node));
+            away.iter().for_each(|node| _ = away_since.entry(*node).or_insert_with(Instant::now));
+            let is_first = reached.iter().all(|node| self.members.me < *node);
+            let kept = self.blocked_notice(&roster, &away_since).filter(|_| is_first);
+            notices.set(NoticeKind::Away, kept);
+            if away.is_empty() && (all || self.is_proposer(&reached, every)) {
+                // A round has a size limit, so repeat until nothing is left.
+                let last = loop {
+                    match self.run_round(&roster, all).await {
+                        GcRoundOutcome::Agreed => {}
+                        last => break last,
+                    }
+                };
+                all &= last == GcRoundOutcome::NotYet;
+            }
+            tries += 1;
+        }
+    }
+
+    /// Whether it is this node's turn to propose.
+    fn is_proposer(&self, others: &BTreeSet<NodeId>, every: Duration) -> bool {
+        let turn = self.clock.now().wall_ms / every.as_millis() as u64;
+        let turn = turn.wrapping_add(self.replica.progress().borrow().cuts);
+        let members = others.iter().chain([&self.members.me]).collect::<BTreeSet<_>>();
+        let next = turn as usize % members.len();
+        members.into_iter().nth(next) == Some(&self.members.me)
+    }
+
+    /// Returns the notice to show if an offline member has blocked GC for too long.
+    fn blocked_notice(
+        &self,
+        roster: &Roster,
+        away: &BTreeMap<NodeId, Instant>,
+    ) -> Option<NoticeText> {
+        let (node, since) = away.iter().min_by_key(|(_, since)| **since)?;
+        let name = roster.name_of(node);
+        let (lasted, progress) = (since.elapsed(), self.replica.progress().borrow().clone());
+        let bytes = progress.room.settings.markers + progress.room.records.markers;
+        (lasted > AWAY_MAX).then(|| {
+            let message = format!(
+                "{name} has been away for {}: until it is back, the members cannot discard the \
+                 records of deleted settings ({} kB) and of past writers ({} starts of agents)",
+                HumanDuration(lasted),
+                bytes / 1000,
+                progress.writers
+            );
+            NoticeText::new(message, format!("start it, or take it out: `peerage remove {name}`"))
+        })
+    }
+
+    /// Runs one GC round with all members.
+    async fn run_round(&self, roster: &Roster, all: bool) -> GcRoundOutcome {
+        let members = gc_membership(roster);
+        let mut writing = BTreeSet::new();
+        let Ok(before) = self.replica.read(|replica| replica.durable_vector().clone()).await else {
+            return GcRoundOutcome::Nothing;
+        };
+        sleep(PROPAGATION_DELAY).await;
+        for _ in 0..TRIES {
+            let (asked, in_use, now) = (members.clone(), writing.clone(), self.clock.now());
+            let before = before.clone();
+            let propose = move |replica: &Replica| {
+                let is_stored =
+                    replica.gc_watermark().version() == replica.stored_gc_watermark().version();
+                (is_stored, replica.propose_gc(&asked, &before, &in_use, all, now))
+            };
+            let proposal = match self.replica.read(propose).await {
+                Ok((_, Some(proposal))) => proposal,
+                Ok((false, None)) => return GcRoundOutcome::NotYet,
+                _ => return GcRoundOutcome::Nothing,
+            };
+            match self.collect_acks(&members, &proposal).await {
+                Ok(consents) => {
+                    debug!(
+                        closes = proposal.closes.len(),
+                        forgets = proposal.forgets.len(),
+                        "agreed"
+                    );
+                    let agreed = GcCertificate { cut: proposal, consents };
+                    if !matches!(
+                        self.replica.add_gc_certificates(vec![agreed.clone()]).await,
+                        Ok(true)
+                    ) {
+                        return GcRoundOutcome::NotYet;
+                    }
+                    self.broadcast_agreement(&members, agreed).await;
+                    return GcRoundOutcome::Agreed;
+                }
+                Err(Some(still)) if !still.is_subset(&writing) => writing.extend(still),
+                Err(_) => return GcRoundOutcome::NotYet,
+            }
+        }
+        GcRoundOutcome::NotYet
+    }
+
+    /// Collects the acknowledgements of all members, including this node. If the only objections
+    /// are about writers that are still in use, the error holds those writers.
+    async fn collect_acks(
+        &self,
+        members: &Membership,
+        proposal: &GcProposal,
+    ) -> Result<Vec<(NodeId, GcAck)>, Option<BTreeSet<Writer>>> {
+        let Ok(Ok(own)) = self.replica.ack_gc_proposal(proposal.clone()).await else {
+            return Err(None);
+        };
+        let mut consents = vec![(self.members.me, own)];
+        let mut writing = BTreeSet::new();
+        let question = GcRequest::Agree(proposal.clone()).encode();
+        let mut answers = stream::iter(self.others(members))
+            .map(async |peer| {
+                (
+                    peer,
+                    send_gc_request((&self.members, &self.mesh), peer, &question, RESPONSE_TIMEOUT)
+                        .await,
+                )
+            })
+            .buffer_unordered(CONCURRENT_REQUESTS);
+        while let Some((peer, answer)) = answers.next().await {
+            match answer.ok().and_then(|answer| GcResponse::decode(&answer).ok()) {
+                Some(GcResponse::Agreed(consent)) if consent.is_valid_for(&peer, proposal) => {
+                    consents.push((peer, consent));
+                }
+                Some(GcResponse::No(GcRejection::Writes(writer))) => _ = writing.insert(writer),
+                objection => {
+                    debug!(?objection, "the members do not agree on a GC watermark yet");
+                    return Err(None);
+                }
+            }
+        }
+        if writing.is_empty() { Ok(consents) } else { Err(Some(writing)) }
+    }
+
+    /// Broadcasts the agreement. Members that miss it learn of it in their next session.
+    async fn broadcast_agreement(&self, members: &Membership, agreed: GcCertificate) {
+        let request = GcRequest::Add(agreed).encode();
+        let requests = stream::iter(self.others(members))
+            .map(|peer| {
+                send_gc_request((&self.members, &self.mesh), peer, &request, RESPONSE_TIMEOUT)
+            })
+            .buffer_unordered(CONCURRENT_REQUESTS);
+        requests.for_each(|_| async {}).await;
+    }
+
+    fn others(&self, members: &Membership) -> Vec<NodeId> {
+        members.current.iter().copied().filter(|node| *node != self.members.me).collect()
+    }
+}
+
+/// Serves GC requests from other members.
+pub(super) async fn serve_gc_requests(
+    questions: SharedReceiver<Session>,
+    members: Members,
+    replica: ReplicaHandle,
+    tasks: Tasks,
+) {
+    let mut questions = questions.lock().await;
+    while let Some(Session { from, mut send, mut recv }) = questions.recv().await {
+        let (roster, replica) = (members.roster(), replica.clone());
+        if !roster.is_current(&from) {
+            continue;
+        }
+        tasks.spawn(async move {
+            let kind = StreamKind::Cut;
+            let exchange = async {
+                let Ok(Some(question)) = read_frame(&mut recv, kind.frame_bytes_max()).await else {
+                    return;
+                };
+                let question = match GcRequest::decode(&question) {
+                    Ok(question) => question,
+                    Err(DecodeError::Unknown(_)) => {
+                        // This fails only if the requester is gone.
+                        let _ = send.reset(StreamCode::Unknown.number().into());
+                        return;
+                    }
+                    Err(_) => return,
+                };
+                if let Some(answer) = handle_gc_request(&roster, &replica, question).await {
+                    // This fails only if the requester is gone.
+                    let _ = write_response(&mut send, kind, &answer.encode()).await;
+                }
+            };
+            let _ = timeout(RESPONSE_TIMEOUT, exchange).await;
+        });
+    }
+}
+
+/// Returns the response to a GC request, or `None` if this node is stopping.
+async fn handle_gc_request(
+    roster: &Roster,
+    replica: &ReplicaHandle,
+    question: GcRequest,
+) -> Option<GcResponse> {
+    let yes_or = |yes: bool| match yes {
+        true => GcResponse::Yes,
+        false => GcResponse::No(GcRejection::Differs),
+    };
+    Some(match question {
+        GcRequest::Agree(proposal) if proposal.members != gc_membership(roster).fingerprint() => {
+            GcResponse::No(GcRejection::Members)
+        }
+        // A leaving node may hold the only copy of some changes.
+        GcRequest::Agree(_) if replica.is_closed() => GcResponse::No(GcRejection::Members),
+        GcRequest::Agree(proposal) => replica
+            .ack_gc_proposal(proposal)
+            .await
+            .ok()?
+            .map_or_else(GcResponse::No, GcResponse::Agreed),
+        GcRequest::Add(agreed) => yes_or(replica.add_gc_certificates(vec![agreed]).await.ok()?),
+        GcRequest::Stand(watermark_id) => yes_or(
+            replica
+                .read(move |replica| replica.stored_gc_watermark().descends_from(watermark_id))
+                .await
+                .ok()?,
+        ),
+    })
+}
+
+/// Returns the members that must agree, and the ex-members.
+fn gc_membership(roster: &Roster) -> Membership {
+    let mut membership = Membership::default();
+    for member in roster.all() {
+        let kind = match member.is_current() {
+            true => &mut membership.current,
+            false if member.can_refute() => &mut membership.objecting,
+            false => &mut membership.ended,
+        };
+        kind.insert(member.id);
+    }
+    membership
+}

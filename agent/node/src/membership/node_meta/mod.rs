@@ -1,0 +1,425 @@
+//! Gossips node metadata: each node's signed record about itself.
+//!
+//! [`NodeMetaTable`] decides what to send and accept, and [`circle`] decides with whom and how often.
+//! Failure detection is independent of this.
+//!
+//! After an urgent update a node starts a few exchanges in quick succession, then one every 30
+//! seconds (as in Trickle, RFC 6206). Load and memory usage travel with these exchanges.
+
+pub mod host;
+pub mod peer_subset;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerage_model::node_meta::{
+    InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable, RETENTION,
+};
+use peerage_swim::overlay::ActiveView;
+use peerage_types::codec::DecodeError;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::identity::Keypair;
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
+use rand::seq::IndexedRandom;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+/// Capacity of the task's inbox.
+pub const INBOX_LEN: usize = 128;
+
+/// Number of fast exchanges after an urgent update. The last one is with the ring successor, so
+/// that the update reaches every node.
+const FAST_ROUNDS: u32 = 5;
+
+/// Interval between exchanges without urgent updates.
+const QUIET_PAUSE: Duration = Duration::from_secs(30);
+
+/// Minimum interval between load or memory updates, per member of the peer subset. A node thus
+/// receives about one such update in this time, regardless of cluster size.
+const SAMPLE_PER_MEMBER: Duration = Duration::from_secs(2);
+
+/// Minimum interval between urgent updates, per member of the peer subset, if the active view is
+/// partial. Every write changes every node's digest, and every node verifies every record.
+const URGENT_PER_MEMBER: Duration = Duration::from_millis(200);
+
+/// Time without contact after which a member counts as silent.
+const SILENT_AFTER: Duration = Duration::from_secs(600);
+
+/// One in this many exchanges is with a silent member.
+const SILENT_TURN: u32 = 3;
+
+/// Received updates are batched for this fraction (1/n) of the exchange interval before being
+/// published.
+const PUBLISHES_PER_INTERVAL: u32 = 4;
+
+/// Interval after which an unchanged record is signed again, to show that it is still current.
+const RENEWAL: Duration = Duration::from_secs(240);
+
+/// Rate limit for messages from one member. An exchange takes three messages, and members start one
+/// every few seconds, each time with a different peer.
+const MESSAGE_RATE_LIMIT: RateLimit = RateLimit { per_second: 5.0, burst: 50.0 };
+
+/// Sends messages to peers without blocking. A message that cannot be queued is dropped.
+pub trait NodeMetaTransport: Send + Sync + 'static {
+    /// Sends a message to `node` if it is connected.
+    fn send_message(&self, node: NodeId, message: Bytes);
+
+    /// Whether to start a round; called once per round. A slow host skips some, which is harmless
+    /// because a later round carries the same data.
+    fn has_time(&self) -> bool {
+        true
+    }
+}
+
+impl<F: Fn(NodeId, Bytes) + Send + Sync + 'static> NodeMetaTransport for F {
+    fn send_message(&self, node: NodeId, message: Bytes) {
+        self(node, message);
+    }
+}
+
+/// A message from an authenticated peer.
+#[derive(Debug, Clone)]
+pub struct ReceivedMessage {
+    /// The peer.
+    pub from: NodeId,
+    /// The payload.
+    pub bytes: Bytes,
+}
+
+/// A node's metadata with its age.
+#[derive(Debug, Clone)]
+pub struct NodeMetaEntry {
+    /// The metadata.
+    pub vitals: Arc<NodeMeta>,
+    /// The record's age when it was published here, and the time of publishing.
+    age_at_publish: Duration,
+    published_at: Instant,
+}
+
+impl NodeMetaEntry {
+    /// Returns the time since the record was last renewed.
+    pub fn age(&self) -> Duration {
+        self.age_at_publish + self.published_at.elapsed()
+    }
+}
+
+/// The known metadata of all other members.
+pub type AllNodeMeta = Arc<BTreeMap<NodeId, NodeMetaEntry>>;
+
+/// A handle to the metadata task. The task ends when all handles are dropped.
+#[derive(Debug, Clone)]
+pub struct NodeMetaHandle {
+    own: watch::Sender<NodeMeta>,
+    all: watch::Receiver<AllNodeMeta>,
+    circle: watch::Receiver<usize>,
+    /// Closed when the last handle is dropped. Sending on it ends the task earlier.
+    alive: mpsc::Sender<()>,
+}
+
+impl NodeMetaHandle {
+    /// Starts the task with `own` as this node's initial metadata. It gossips with the members of
+    /// the active view. `inbox` should have a capacity of [`INBOX_LEN`].
+    pub fn spawn(
+        key: Keypair,
+        boot: u64,
+        datacenter: DataCenterId,
+        own: NodeMeta,
+        (members, kept): (watch::Receiver<BTreeSet<NodeId>>, watch::Receiver<ActiveView>),
+        inbox: mpsc::Receiver<ReceivedMessage>,
+        messages: impl NodeMetaTransport,
+    ) -> Self {
+        let me = key.node_id();
+        let book = NodeMetaTable::new(key, datacenter, boot, &own);
+        let output = (own.clone(), Instant::now());
+        let (own, own_rx) = watch::channel(own);
+        let (all_tx, all) = watch::channel(AllNodeMeta::default());
+        let (circle_tx, circle) = watch::channel(0);
+        let (alive, handles) = mpsc::channel(1);
+        let mut task = NodeMetaTask {
+            me,
+            table: book,
+            started: Instant::now(),
+            messages,
+            members,
+            own: own_rx,
+            rate_limits: BTreeMap::new(),
+            subset: Vec::new(),
+            all: all_tx,
+            sizes: circle_tx,
+            shared_bits: 0,
+            rounds: 0,
+            last_silent: None,
+            active_view: kept,
+            last_signed: output,
+            fast_rounds_left: 0,
+            recent_partners: Vec::new(),
+        };
+        task.update_members();
+        tokio::spawn(task.run(inbox, handles));
+        Self { own, all, circle, alive }
+    }
+
+    /// Updates this node's metadata. Nothing is sent if it is unchanged.
+    pub fn update(&self, change: impl FnOnce(&mut NodeMeta)) {
+        self.own.send_if_modified(|own| {
+            let before = own.clone();
+            change(own);
+            *own != before
+        });
+    }
+
+    /// Returns this node's metadata.
+    pub fn own(&self) -> NodeMeta {
+        self.own.borrow().clone()
+    }
+
+    /// Returns a watch channel of the other members' metadata.
+    pub fn all(&self) -> watch::Receiver<AllNodeMeta> {
+        self.all.clone()
+    }
+
+    /// Returns the number of members with which this node exchanges metadata: all of them, unless
+    /// there are more than [`peer_subset::CIRCLE_MAX`].
+    pub fn subset_size(&self) -> usize {
+        *self.circle.borrow()
+    }
+
+    /// Returns a watch channel of [`Self::circle`].
+    pub fn watch_subset_size(&self) -> watch::Receiver<usize> {
+        self.circle.clone()
+    }
+
+    /// Ends the task, even if other handles exist.
+    pub async fn stop(&self) {
+        // An error means that the task has ended or is already stopping.
+        let _ = self.alive.try_send(());
+        self.wait_ended().await;
+    }
+
+    /// Returns when the task has ended.
+    pub(crate) async fn wait_ended(&self) {
+        self.own.closed().await;
+    }
+}
+
+struct NodeMetaTask<M> {
+    me: NodeId,
+    table: NodeMetaTable,
+    started: Instant,
+    messages: M,
+    members: watch::Receiver<BTreeSet<NodeId>>,
+    own: watch::Receiver<NodeMeta>,
+    /// Token buckets for the accepted senders: this node's peer subset, and nodes whose subset may
+    /// include this node.
+    rate_limits: BTreeMap<NodeId, TokenBucket>,
+    /// The peer subset: the members with which this node starts exchanges and whose metadata it
+    /// stores.
+    subset: Vec<NodeId>,
+    all: watch::Sender<AllNodeMeta>,
+    sizes: watch::Sender<usize>,
+    /// The number of leading bits that all ids in the subset share.
+    shared_bits: u32,
+    /// The number of exchanges started.
+    rounds: u32,
+    /// The silent member that was contacted last.
+    last_silent: Option<NodeId>,
+    active_view: watch::Receiver<ActiveView>,
+    /// This node's last signed metadata, and when it was signed.
+    last_signed: (NodeMeta, Instant),
+    /// The number of remaining fast exchanges.
+    fast_rounds_left: u32,
+    /// The partners of the latest exchanges.
+    recent_partners: Vec<NodeId>,
+}
+
+impl<M: NodeMetaTransport> NodeMetaTask<M> {
+    async fn run(
+        mut self,
+        mut inbox: mpsc::Receiver<ReceivedMessage>,
+        mut handles: mpsc::Receiver<()>,
+    ) {
+        // `turn` is the time of the next exchange, and `look` the time to publish received updates,
+        // if there are any.
+        let (mut turn, mut look) = (Instant::now(), None);
+        loop {
+            tokio::select! {
+                _ = handles.recv() => return,
+                Ok(()) = self.members.changed() => self.update_members(),
+                Ok(()) = self.active_view.changed() => self.fast_rounds_left = FAST_ROUNDS,
+                Ok(()) = self.own.changed() => self.sign_if_urgent(),
+                Some(received) = inbox.recv() => {
+                    if self.handle_message(received) {
+                        if self.table.take_urgent() {
+                            self.fast_rounds_left = FAST_ROUNDS;
+                        }
+                        let soon = peer_subset::exchange_interval(self.table.entries()) / PUBLISHES_PER_INTERVAL;
+                        look.get_or_insert_with(|| Instant::now() + soon);
+                    }
+                }
+                () = tokio::time::sleep_until(look.unwrap_or(turn)), if look.is_some() => {
+                    look = None;
+                    self.publish();
+                }
+                () = tokio::time::sleep_until(turn) => {
+                    look = None;
+                    self.publish();
+                    self.start_exchange();
+                    let lively = peer_subset::exchange_interval(self.table.entries());
+                    let pause = if self.fast_rounds_left > 0 { lively } else { QUIET_PAUSE.max(3 * lively) };
+                    // Add jitter, so that nodes that started together do not send in lockstep.
+                    turn = Instant::now() + pause.mul_f64(rand::random_range(0.75..1.25));
+                }
+            }
+            let pause = peer_subset::exchange_interval(self.table.entries());
+            if self.fast_rounds_left > 0 && turn > Instant::now() + pause.mul_f64(1.25) {
+                turn = Instant::now() + pause.mul_f64(rand::random_range(0.1..0.5));
+            }
+        }
+    }
+
+    fn now(&self) -> Duration {
+        RETENTION + self.started.elapsed()
+    }
+
+    /// Recomputes the peer subset from the roster.
+    fn update_members(&mut self) {
+        let members = self.members.borrow_and_update().clone();
+        self.shared_bits = peer_subset::shared_bits(members.len(), self.shared_bits);
+        let circle = peer_subset::subset_of(self.me, &members, self.shared_bits);
+        let acquainted = peer_subset::accepted_sender_bits(self.shared_bits);
+        let acquainted = peer_subset::subset_of(self.me, &members, acquainted);
+        let now = self.now();
+        self.rate_limits.retain(|node, _| acquainted.contains(node));
+        for node in acquainted {
+            self.rate_limits
+                .entry(node)
+                .or_insert_with(|| TokenBucket::full(MESSAGE_RATE_LIMIT, now));
+        }
+        self.table.set_members(&circle);
+        self.fast_rounds_left = FAST_ROUNDS;
+        self.sizes.send_replace(circle.len());
+        self.subset = circle.into_iter().collect();
+    }
+
+    /// Handles a message and sends any response. Returns whether it contained updates.
+    fn handle_message(&mut self, ReceivedMessage { from, bytes }: ReceivedMessage) -> bool {
+        let now = self.now();
+        let Some(left) = self.rate_limits.get_mut(&from) else { return false };
+        left.refill(MESSAGE_RATE_LIMIT, now);
+        if !left.take() {
+            return false;
+        }
+        match self.table.handle_message(now, from, &bytes) {
+            Ok(MetaExchangeOutcome { answer, news }) => {
+                if let Some(answer) = answer {
+                    self.messages.send_message(from, answer.into());
+                }
+                news
+            }
+            Err(InvalidMessage::Malformed(newer @ DecodeError::Unknown(_))) => {
+                tracing::debug!(%from, %newer, "node metadata of a peer was skipped");
+                false
+            }
+            Err(unfit) => {
+                tracing::warn!(%from, %unfit, "node metadata of a peer was rejected");
+                false
+            }
+        }
+    }
+
+    /// Signs this node's current metadata.
+    fn sign_own(&mut self) {
+        self.last_signed = (self.own.borrow().clone(), Instant::now());
+        self.table.set_own(&self.last_signed.0);
+    }
+
+    /// Signs an urgent update, subject to the rate limit for large clusters.
+    fn sign_if_urgent(&mut self) {
+        if self.own.borrow().is_urgent_after(&self.last_signed.0) {
+            let members =
+                if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
+            if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32 {
+                self.sign_own();
+                self.fast_rounds_left = FAST_ROUNDS;
+            }
+        }
+    }
+
+    /// Starts an exchange.
+    fn start_exchange(&mut self) {
+        self.sign_if_urgent();
+        self.rounds = self.rounds.wrapping_add(1);
+        let (quiet_for, is_same) =
+            (self.last_signed.1.elapsed(), self.own.borrow().facts() == self.last_signed.0.facts());
+        let sample = SAMPLE_PER_MEMBER * self.table.entries() as u32;
+        if quiet_for >= if is_same { RENEWAL } else { sample.min(RENEWAL) } {
+            self.table.renew();
+            self.sign_own();
+        }
+        if !self.messages.has_time() {
+            return;
+        }
+        if let Some(node) = self.next_partner() {
+            self.messages.send_message(node, self.table.digest_message().into());
+            self.recent_partners.insert(0, node);
+            self.recent_partners.truncate(FAST_ROUNDS as usize - 1);
+        }
+        self.fast_rounds_left = self.fast_rounds_left.saturating_sub(1);
+    }
+
+    /// Returns the candidates for an exchange: the subset's live members in the active view, or
+    /// else the whole subset.
+    fn partners(&self) -> Vec<NodeId> {
+        let kept = self.active_view.borrow();
+        let inside = kept.alive.iter().filter(|node| self.subset.binary_search(node).is_ok());
+        let partners: Vec<NodeId> = inside.copied().collect();
+        let waits_for_kept = kept.is_partial && kept.alive.is_empty();
+        if partners.is_empty() && !waits_for_kept { self.subset.clone() } else { partners }
+    }
+
+    /// Picks the next partner: a random recently heard member, or every [`SILENT_TURN`] rounds the
+    /// next silent one.
+    fn next_partner(&mut self) -> Option<NodeId> {
+        let partners = self.partners();
+        let next = self.active_view.borrow().next.filter(|next| partners.contains(next));
+        if self.fast_rounds_left == 1 && next.is_some() {
+            return next;
+        }
+        let silent_since = self.now().saturating_sub(SILENT_AFTER);
+        let lately = |node: &NodeId| self.table.last_seen(node) > Some(silent_since);
+        let (mut fresh, silent): (Vec<NodeId>, Vec<NodeId>) =
+            partners.iter().partition(|n| lately(n));
+        let spoken =
+            &self.recent_partners[..self.recent_partners.len().min(fresh.len().saturating_sub(1))];
+        fresh.retain(|node| !spoken.contains(node));
+        if !fresh.is_empty() && (silent.is_empty() || !self.rounds.is_multiple_of(SILENT_TURN)) {
+            return fresh.choose(&mut rand::rng()).copied();
+        }
+        let next = silent.iter().find(|node| self.last_silent.is_none_or(|last| **node > last));
+        self.last_silent = next.or(silent.first()).copied();
+        self.last_silent
+    }
+
+    /// Expires old records and publishes the rest.
+    fn publish(&mut self) {
+        let (now, then) = (self.now(), Instant::now());
+        self.table.evict_stale(now);
+        let vital = |(node, vitals, heard): (NodeId, &Arc<NodeMeta>, Duration)| {
+            let age_then = now.saturating_sub(heard);
+            (
+                node,
+                NodeMetaEntry {
+                    vitals: vitals.clone(),
+                    age_at_publish: age_then,
+                    published_at: then,
+                },
+            )
+        };
+        self.all.send_replace(Arc::new(self.table.all().map(vital).collect()));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,198 @@
+//! Dials removed nodes that may not know of their removal.
+//!
+//! A node that learns of its removal archives its data and is not dialled again. A node removed
+//! during a partition keeps running, and may have removed this side in turn. Since non-members are
+//! not dialled, neither side would ever find out. One node of each side therefore dials, with
+//! backoff: the node that requested the removal or, if that one is gone, the one with the lowest
+//! id. If it finds the other side, it lists that node in its metadata, and every member of its side
+//! then dials the node once.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_cluster::roster::{MembershipState, Roster};
+use peerage_mesh::{DialError, Mesh};
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::members::Members;
+use super::node_meta::NodeMetaHandle;
+use super::rejections::{MembershipRejections, has_left_cluster};
+
+/// Interval for checking whether there are nodes to dial.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Initial and maximum delay between dial rounds.
+const CALL_WAIT: Duration = Duration::from_secs(10);
+const CALL_WAIT_MAX: Duration = Duration::from_secs(600);
+const BETWEEN_CALLS: Backoff = Backoff::new(CALL_WAIT, CALL_WAIT_MAX);
+
+/// Maximum number of nodes dialled per round.
+const CALLED_MAX: usize = 8;
+
+/// The schedule of dial rounds.
+#[derive(Debug)]
+struct RemovedDialSchedule {
+    due: Instant,
+    /// The number of rounds since the backoff was reset.
+    rounds: u32,
+    /// The targets at the last check.
+    known: BTreeSet<NodeId>,
+    /// The node dialled last. The next round starts after its id.
+    last: Option<NodeId>,
+}
+
+impl RemovedDialSchedule {
+    fn new(now: Instant) -> Self {
+        Self { due: now, rounds: 0, known: BTreeSet::new(), last: None }
+    }
+
+    /// Returns up to `CALLED_MAX` nodes of `wanted` to dial now. A new node in `wanted` resets the
+    /// backoff.
+    fn next_round(&mut self, wanted: BTreeSet<NodeId>, now: Instant) -> Vec<NodeId> {
+        if !wanted.is_subset(&self.known) {
+            (self.due, self.rounds) = (now, 0);
+        }
+        self.known = wanted;
+        if now < self.due || self.known.is_empty() {
+            return Vec::new();
+        }
+        self.due = now + BETWEEN_CALLS.wait(self.rounds);
+        self.rounds = self.rounds.saturating_add(1);
+        let (behind, rest): (Vec<_>, Vec<_>) =
+            self.known.iter().copied().partition(|node| Some(*node) <= self.last);
+        let round: Vec<_> = rest.into_iter().chain(behind).take(CALLED_MAX).collect();
+        self.last = round.last().copied();
+        round
+    }
+}
+
+/// Dials removed nodes, periodically and when they dial this node.
+#[derive(Clone)]
+pub struct RemovalNotifier {
+    members: Members,
+    rejections: MembershipRejections,
+    node_meta: NodeMetaHandle,
+    mesh: Mesh,
+}
+
+impl RemovalNotifier {
+    /// Creates the notifier. The other members' metadata lists the removed nodes that they have
+    /// found.
+    pub(super) fn new(
+        members: Members,
+        objections: MembershipRejections,
+        vitals: NodeMetaHandle,
+        mesh: Mesh,
+    ) -> Self {
+        Self { members, rejections: objections, node_meta: vitals, mesh }
+    }
+
+    /// Periodically dials the removed nodes for which this node is responsible.
+    pub(super) async fn run(self) {
+        let mut rounds = RemovedDialSchedule::new(Instant::now());
+        // Nodes that know of their removal: they have left the cluster or have a new identity.
+        let mut settled: BTreeSet<NodeId> = BTreeSet::new();
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let wanted = self.targets(&settled);
+            for node in rounds.next_round(wanted, Instant::now()) {
+                // The gate records any rejection. A node that accepts the dial is rejected by this
+                // one, and learns why when it dials back.
+                match self.mesh.connect(node).await {
+                    Err(DialError::WrongKey { is_self: false, .. }) => drop(settled.insert(node)),
+                    Err(DialError::Refused(refusal)) if has_left_cluster(refusal.code) => {
+                        settled.insert(node);
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Dials back a removed node that connects as if it were a member. It may have removed this
+    /// node in turn, which rejecting its dial would not reveal. Only the responsible node of a side
+    /// dials back.
+    pub(crate) fn call_back(&self, peer: NodeId) {
+        if !self.rejections.contains(&peer) && self.is_responsible_for(&self.members.roster(), peer)
+        {
+            // The gate records the response, and the mesh applies its usual backoff.
+            self.mesh.connect_in_background(peer);
+        }
+    }
+
+    /// Returns the removed nodes to dial: those for which this node is responsible, and those that
+    /// another member has found.
+    fn targets(&self, settled: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let roster = self.members.roster();
+        let removed =
+            roster.all().filter(|member| matches!(member.standing, MembershipState::Removed(_)));
+        let mut open: BTreeSet<_> = removed.map(|member| member.id).collect();
+        open.retain(|node| !settled.contains(node) && !self.rejections.contains(node));
+        if open.is_empty() {
+            return open;
+        }
+        let vitals = self.node_meta.all().borrow().clone();
+        let of_members = vitals.iter().filter(|(node, _)| roster.is_current(node));
+        let found: BTreeSet<_> =
+            of_members.flat_map(|(_, vital)| vital.vitals.objectors.clone()).collect();
+        open.retain(|node| found.contains(node) || self.is_responsible_for(&roster, *node));
+        open
+    }
+
+    /// Whether this node is responsible for dialling the removed `node`.
+    fn is_responsible_for(&self, roster: &Roster, node: NodeId) -> bool {
+        let Some(MembershipState::Removed(ending)) =
+            roster.member(&node).map(|member| &member.standing)
+        else {
+            return false;
+        };
+        let me = self.members.me;
+        if ending.by == me {
+            return true;
+        }
+        let alive = self.members.alive();
+        !alive.contains(&ending.by) && alive.iter().all(|other| me < *other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes(range: std::ops::Range<u8>) -> BTreeSet<NodeId> {
+        range.map(|n| NodeId([n; 32])).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_back_off_and_reset_for_a_new_removal() {
+        let begun = Instant::now();
+        let mut rounds = RemovedDialSchedule::new(begun);
+        let mut called = |hours: u64, wanted: BTreeSet<NodeId>, from: Instant| {
+            let ticks = (0..hours * 360).map(|tick| from + CHECK_INTERVAL * tick as u32);
+            ticks.filter(|now| !rounds.next_round(wanted.clone(), *now).is_empty()).count()
+        };
+        assert_eq!(called(1, BTreeSet::new(), begun), 0);
+        let first_hour = called(1, nodes(1..2), begun);
+        let second_hour = called(1, nodes(1..2), begun + Duration::from_secs(3_600));
+        assert!((8..=14).contains(&first_hour), "{first_hour}");
+        assert_eq!(second_hour, 6);
+        let with_another = called(1, nodes(1..3), begun + Duration::from_secs(7_200));
+        assert_eq!(with_another, first_hour);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn targets_are_dialled_round_robin() {
+        let mut now = Instant::now();
+        let mut rounds = RemovedDialSchedule::new(now);
+        let mut called = BTreeSet::new();
+        for _ in 0..3 {
+            let round = rounds.next_round(nodes(0..20), now);
+            assert!(round.len() <= CALLED_MAX);
+            called.extend(round);
+            now += CALL_WAIT_MAX;
+        }
+        assert_eq!(called, nodes(0..20));
+    }
+}

@@ -1,0 +1,179 @@
+//! Handles connect and disconnect events: informs the failure detector and syncs with newly
+//! connected members.
+
+use std::sync::Arc;
+
+use peerage_cluster::wire::CloseCode;
+use peerage_crdt::sync_trigger::{self, PeerConnected};
+use peerage_mesh::{DialError, DisconnectReason, Event, Mesh, Path};
+use peerage_swim::liveness::{Evidence, State};
+use peerage_types::id::NodeId;
+use tokio::sync::Semaphore;
+use tokio::sync::broadcast::error::RecvError;
+use tracing::info;
+
+use super::events::EventSink;
+use super::liveness::LivenessHandle;
+use super::members::Members;
+use super::sessions::Sessions;
+use super::stalls;
+use super::tasks::Tasks;
+use crate::notices::Notices;
+
+/// Maximum number of concurrent sessions triggered by new connections.
+const SESSIONS_MAX: usize = 8;
+
+/// The task that handles mesh events.
+pub(super) struct PeerEventHandler {
+    pub(super) members: Members,
+    pub(super) mesh: Mesh,
+    pub(super) liveness: LivenessHandle,
+    pub(super) sessions: Sessions,
+    pub(super) notices: Notices,
+    pub(super) events: EventSink,
+    pub(super) tasks: Tasks,
+}
+
+impl PeerEventHandler {
+    /// Handles mesh events until the mesh ends.
+    pub(super) async fn run(self) {
+        let session_slots = Arc::new(Semaphore::new(SESSIONS_MAX));
+        let mut events = self.mesh.events();
+        let connected = self.mesh.peers();
+        let mut past = sync_trigger::ConnectSyncTrigger::new(self.members.me);
+        let connected = connected.into_iter();
+        connected.for_each(|connected| {
+            self.on_connected(connected.peer, None, &session_slots, &mut past)
+        });
+        loop {
+            let event = events.recv().await;
+            if may_change_stalls(&event) {
+                stalls::update_notice(&self.members, &self.mesh, &self.notices);
+            }
+            match event {
+                Ok(Event::Connected { peer, hello }) => {
+                    self.on_connected(peer, hello.digest.clone(), &session_slots, &mut past);
+                }
+                Ok(Event::Moved { peer, from, to, lossy }) => {
+                    self.report_path_change(peer, from, to);
+                    if lossy {
+                        // Pushes on the previous path may be lost.
+                        self.catch_up(peer);
+                    }
+                }
+                Ok(Event::Disconnected { peer, reason }) => {
+                    self.on_disconnected(peer, &reason, &mut past)
+                }
+                Ok(Event::Refused { peer, .. }) => {
+                    self.liveness.report_evidence(peer, Evidence::Refused);
+                }
+                // Only this error is evidence: a node that rejects the dial is alive.
+                Ok(Event::Unreachable { peer, error: DialError::Unreachable { .. }, .. }) => {
+                    self.liveness.report_evidence(peer, Evidence::Unreachable);
+                }
+                Ok(Event::Unreachable { .. }) => {}
+                Ok(Event::Stalled { .. }) | Err(RecvError::Lagged(_)) => {}
+                Ok(Event::Released { peer }) => self.catch_up(peer),
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+
+    /// Handles a new connection. `theirs` is the digest from the peer's hello, and `session_slots`
+    /// limits the sessions started here.
+    fn on_connected(
+        &self,
+        peer: NodeId,
+        theirs: Option<String>,
+        session_slots: &Arc<Semaphore>,
+        past: &mut sync_trigger::ConnectSyncTrigger,
+    ) {
+        if !self.members.roster().is_current(&peer) {
+            // The peer was removed after its hello.
+            return self.mesh.close(peer, CloseCode::Removed, "no longer a member");
+        }
+        let state = self.members.status(&peer).map(|standing| standing.state);
+        let was_away = matches!(state, Some(State::Down | State::Left));
+        let is_among_many = self.members.watch_active_view().borrow().is_partial;
+        let begins = past.on_connected(PeerConnected { peer, was_away, is_among_many });
+        self.liveness.on_connected(peer);
+        // Skip the session if the digests match. If many peers connect at once, only a few get a
+        // session; the digest exchange repairs the rest.
+        let sessions = self.sessions.clone();
+        let permit = begins.then(|| session_slots.clone().try_acquire_owned().ok()).flatten();
+        self.tasks.spawn(async move {
+            let same = match &theirs {
+                Some(theirs) => sessions.compare_digest(peer, theirs.as_bytes()).await,
+                None => false,
+            };
+            if !same && permit.is_some() {
+                let _ = sessions.synchronise(peer).await;
+            }
+        });
+    }
+
+    /// Reports to the failure detector what a disconnect implies about the peer.
+    fn on_disconnected(
+        &self,
+        peer: NodeId,
+        reason: &DisconnectReason,
+        past: &mut sync_trigger::ConnectSyncTrigger,
+    ) {
+        let roster = self.members.roster();
+        past.retain(|node| roster.is_current(node));
+        match reason {
+            DisconnectReason::ByPeer { code: CloseCode::Shutdown | CloseCode::Leaving, .. } => {
+                self.liveness.on_peer_left(peer)
+            }
+            // The peer's agent may have died without a leave message.
+            DisconnectReason::ByPeer { code: CloseCode::Dropped, .. }
+            | DisconnectReason::Silent
+            | DisconnectReason::Failed(_) => {
+                past.on_connection_lost(peer);
+                self.liveness.report_evidence(peer, Evidence::Unreachable);
+            }
+            // The queued pushes are lost, and the peer may not start a session itself because it
+            // cannot see the gap.
+            DisconnectReason::Here { code: CloseCode::Overrun, .. } => self.catch_up(peer),
+            // A reset comes from an agent that is up again.
+            DisconnectReason::Here { .. }
+            | DisconnectReason::ByPeer { .. }
+            | DisconnectReason::Reset => {}
+        }
+    }
+
+    fn report_path_change(&self, peer: NodeId, from: Path, to: Path) {
+        let roster = self.members.roster();
+        let name = roster.name_of(&peer);
+        let way = |path: Path| match path {
+            Path::Direct(address) => address.to_string(),
+            Path::Through(other) => format!("through {}", roster.name_of(&other)),
+        };
+        let (from, to) = (way(from), way(to));
+        let message = format!("{name} is reached another way: {to}, and before {from}");
+        info!("{message}");
+        self.events.publish_about(&name, "path", message);
+    }
+
+    /// Spawns a session with a member that may have missed pushes.
+    fn catch_up(&self, peer: NodeId) {
+        let sessions = self.sessions.clone();
+        self.tasks.spawn(async move {
+            let _ = sessions.synchronise(peer).await;
+        });
+    }
+}
+
+/// Whether this event may change the set of peers with an MTU black hole.
+fn may_change_stalls(event: &Result<Event, RecvError>) -> bool {
+    match event {
+        Ok(event) => matches!(
+            event,
+            Event::Stalled { .. }
+                | Event::Released { .. }
+                | Event::Moved { .. }
+                | Event::Disconnected { .. }
+        ),
+        Err(_) => true,
+    }
+}

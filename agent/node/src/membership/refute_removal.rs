@@ -1,0 +1,109 @@
+//! Handles this node's own removal, and refutes it if that is allowed.
+//!
+//! [`peerage_cluster::roster::Removal`] defines when a removal takes effect. A compromised member
+//! could show each node only that node's own removal, which would then look like one of the few
+//! that a single member may make. A node removed by a single member therefore syncs with the others
+//! first. If its removal then needs a second member's confirmation, the node objects and keeps
+//! running.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use peerage_cluster::roster::{Member, Roster, filter_departure_proof, member_path};
+use peerage_cluster::wire::Refusal;
+use peerage_crdt::{Actor, SignedChange};
+use peerage_host::clock::Clock;
+use peerage_mesh::{DialError, Mesh};
+use peerage_types::id::NodeId;
+use rand::seq::SliceRandom;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::members::Members;
+use super::sessions::Sessions;
+use crate::admission::last_membership::PROOF_CHANGES_MAX;
+use crate::replica::ReplicaHandle;
+
+/// Maximum number of members to sync with, in total and concurrently.
+const CONSULTED_MAX: usize = 32;
+const CONSULTED_AT_ONCE: usize = 8;
+
+/// Timeout for all of these syncs together.
+const CONSULT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Refutes this node's removal.
+pub(super) struct RemovalRefuter {
+    pub(super) members: Members,
+    pub(super) replica: ReplicaHandle,
+    pub(super) sessions: Sessions,
+    pub(super) mesh: Mesh,
+    pub(super) clock: Clock,
+}
+
+impl RemovalRefuter {
+    /// Returns whether this node, which appears to be removed, remains a member. Objects if the
+    /// removal needs a second member's confirmation.
+    pub(super) async fn try_refute(&self) -> bool {
+        if self.own_record(Member::can_refute) == Some(false)
+            && let Some(by) = self.own_record(Member::removed_alone_by).flatten()
+        {
+            self.consult_others(by).await;
+        }
+        if self.own_record(Member::is_current) == Some(true) {
+            return true;
+        }
+        if self.own_record(Member::can_refute) != Some(true) {
+            return false;
+        }
+        let actor = Actor::agent();
+        let objecting = Roster::refute_edit(self.clock.now().wall_ms);
+        let path = member_path(&self.members.me);
+        match self.replica.write_unchecked(path, objecting, actor, false).await {
+            Ok(_) => {
+                info!(
+                    "this node objects to its removal, which needs a second member's confirmation"
+                );
+                true
+            }
+            Err(error) => {
+                warn!(%error, "this node could not object to its removal");
+                false
+            }
+        }
+    }
+
+    fn own_record<T>(&self, read: impl FnOnce(&Member) -> T) -> Option<T> {
+        self.members.roster().member(&self.members.me).map(read)
+    }
+
+    /// Syncs with the reachable members, except the one that removed this node.
+    async fn consult_others(&self, remover: NodeId) {
+        let mut others: Vec<_> = self.members.reachable().into_iter().collect();
+        others.retain(|other| *other != remover);
+        others.shuffle(&mut rand::rng());
+        others.truncate(CONSULTED_MAX);
+        let heard = stream::iter(others).map(|other| self.consult(other));
+        let heard = heard.buffer_unordered(CONSULTED_AT_ONCE).collect::<Vec<()>>();
+        // Members that do not respond in time are ignored.
+        let _ = timeout(CONSULT_TIMEOUT, heard).await;
+    }
+
+    async fn consult(&self, other: NodeId) {
+        match self.mesh.connect(other).await {
+            Ok(()) => drop(self.sessions.synchronise(other).await),
+            Err(DialError::Refused(refusal)) => self.merge_evidence(&refusal).await,
+            Err(_) => {}
+        }
+    }
+
+    /// Merges the evidence of this node's removal from a member's refusal.
+    async fn merge_evidence(&self, refusal: &Refusal) {
+        let shown = refusal.evidence.iter().take(PROOF_CHANGES_MAX);
+        let shown = shown.filter_map(|b| SignedChange::verify(Arc::from(b.as_slice())).ok());
+        let endings = filter_departure_proof(shown.collect(), &self.members.me);
+        if let Err(error) = self.replica.merge_proof(endings, false).await {
+            warn!(%error, "what a member showed of this node's removal could not be kept");
+        }
+    }
+}

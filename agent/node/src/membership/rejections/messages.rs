@@ -1,0 +1,79 @@
+//! Operator messages for rejections of this node's membership.
+
+use peerage_cluster::roster::{MembershipStamp, MembershipState, Roster};
+use peerage_types::id::NodeId;
+
+use super::table::MembershipRejectionReason;
+
+/// A persistent rejection, formatted for the operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RejectionReport {
+    /// The rejecting nodes.
+    pub by: Vec<NodeId>,
+    /// The description of the rejection.
+    pub message: String,
+    /// What to do.
+    pub hint: String,
+}
+
+/// Formats a rejection for the operator. `by` must not be empty.
+pub(super) fn describe_rejection(
+    roster: &Roster,
+    grounds: MembershipRejectionReason,
+    by: &[NodeId],
+) -> RejectionReport {
+    let names: Vec<_> = by.iter().map(|id| roster.name_of(id)).collect();
+    let (who, does) = (names.join(", "), if by.len() == 1 { "does" } else { "do" });
+    match grounds {
+        MembershipRejectionReason::AdmittedBy(admitter) => {
+            let name = roster.name_of(&admitter);
+            let ended = match roster.member(&admitter).map(|member| &member.standing) {
+                Some(MembershipState::Removed(ending)) => {
+                    format!("was removed by {} on {}", ending.who, roster.name_of(&ending.by))
+                }
+                _ => "left".to_owned(),
+            };
+            RejectionReport {
+                by: by.to_vec(),
+                message: format!(
+                    "{who} {does} not take this node in: its admission by {name} is void there, \
+                     since {name} {ended} before that was heard of"
+                ),
+                hint: format!(
+                    "what is set here does not reach them: keep it by `peerage settings export`; \
+                     then `peerage leave`, and join again with new Join Information from {}",
+                    names.first().map_or("a member", String::as_str)
+                ),
+            }
+        }
+        MembershipRejectionReason::PutOutBoth { by: on } => {
+            let here: Vec<_> = by.iter().map(|id| name_with_remover(roster, id)).collect();
+            let goes = if by.len() == 1 { "goes" } else { "go" };
+            RejectionReport {
+                by: by.to_vec(),
+                message: format!(
+                    "{} {goes} on, and {does} hold this node to be removed, as {} did: the two \
+                     sides do not speak with each other any more",
+                    here.join(", "),
+                    roster.name_of(&on)
+                ),
+                hint: "to make them one, on each node of the side that is to give way: keep its \
+                       settings by `peerage settings export`, then `peerage leave`, `peerage reset \
+                       --identity`, and join by new Join Information of the other side (`peerage \
+                       invite` there)"
+                    .into(),
+            }
+        }
+    }
+}
+
+/// Returns a node's name, followed by who removed it.
+fn name_with_remover(roster: &Roster, id: &NodeId) -> String {
+    let name = roster.name_of(id);
+    match roster.member(id).map(|member| &member.standing) {
+        Some(MembershipState::Removed(MembershipStamp { by, who, .. })) => {
+            format!("{name} (removed here by {who} on {})", roster.name_of(by))
+        }
+        _ => name,
+    }
+}

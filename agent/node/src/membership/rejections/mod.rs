@@ -1,0 +1,138 @@
+//! Tracks members that reject this node's membership with valid evidence.
+//!
+//! This node may have been admitted by a node that had already been removed without knowing it.
+//! Members that learned of the removal first do not accept the admission, and only the operator can
+//! fix that. Usually, though, the admission is still propagating, so a rejection is reported only
+//! once it has persisted, and the rejecting node is redialled until it accepts. This node never
+//! gives up its data or membership by itself.
+
+mod messages;
+mod table;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::wire::RefusalCode;
+use peerage_mesh::{DialError, Mesh};
+use peerage_model::node_meta::OBJECTORS_MAX;
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+use peerage_types::notice::{NoticeKind, NoticeText};
+use tokio::time::sleep;
+
+use self::messages::describe_rejection;
+use self::table::RejectionTable;
+use super::members::Members;
+use super::node_meta::NodeMetaHandle;
+use super::tasks::Tasks;
+use crate::notices::Notices;
+
+pub use self::messages::RejectionReport;
+pub use self::table::MembershipRejectionReason;
+
+/// Backoff for redialling a rejecting node.
+const REDIAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));
+
+/// Rejections of this node's membership. Redials the rejecting nodes, and reports persistent
+/// rejections to the operator and the other members.
+#[derive(Clone)]
+pub struct MembershipRejections {
+    table: Arc<RejectionTable>,
+    members: Members,
+    mesh: Mesh,
+    notices: Notices,
+    node_meta: NodeMetaHandle,
+    tasks: Tasks,
+}
+
+impl MembershipRejections {
+    pub(super) fn new(
+        members: Members,
+        mesh: Mesh,
+        notices: Notices,
+        vitals: NodeMetaHandle,
+        tasks: Tasks,
+    ) -> Self {
+        Self { table: Arc::default(), members, mesh, notices, node_meta: vitals, tasks }
+    }
+
+    /// Records that a dialled node does not consider this node a member.
+    pub(crate) fn record(&self, by: NodeId, grounds: MembershipRejectionReason) {
+        if self.table.record(by, grounds) {
+            self.tasks.spawn(self.clone().redial(by));
+        }
+    }
+
+    /// Whether a rejection by this node is recorded.
+    pub(super) fn contains(&self, by: &NodeId) -> bool {
+        self.table.contains(by)
+    }
+
+    /// Returns the persistent rejections.
+    pub fn persistent(&self) -> Vec<RejectionReport> {
+        let roster = self.members.roster();
+        let standing = self.table.reported();
+        standing.iter().map(|(grounds, by)| describe_rejection(&roster, *grounds, by)).collect()
+    }
+
+    /// Returns why `node` rejects this node's membership, if it does.
+    pub fn of(&self, node: &NodeId) -> Option<&'static str> {
+        self.table.reported_reason(node).map(|grounds| match grounds {
+            MembershipRejectionReason::AdmittedBy(_) => {
+                "it does not take this node in (see status)"
+            }
+            MembershipRejectionReason::PutOutBoth { .. } => {
+                "it goes on, and holds this node to be removed (see status)"
+            }
+        })
+    }
+
+    /// Redials a rejecting node until it accepts this node or its rejection is no longer relevant.
+    async fn redial(self, by: NodeId) {
+        for asked in 0.. {
+            sleep(REDIAL_BACKOFF.wait(asked)).await;
+            let is_member = self.members.roster().is_current(&by);
+            let grounds = self.table.reason(&by);
+            let matters =
+                is_member == matches!(grounds, Some(MembershipRejectionReason::AdmittedBy(_)));
+            // An unreachable node proves nothing. If it rejects again, the gate records that.
+            let is_over = !matters
+                || self.mesh.is_connected(by)
+                || match self.mesh.connect(by).await {
+                    // The dial succeeded, or the rejecting host has a new identity.
+                    Ok(()) | Err(DialError::WrongKey { is_self: false, .. }) => true,
+                    Err(DialError::Refused(refusal)) => has_left_cluster(refusal.code),
+                    Err(_) => false,
+                };
+            if is_over {
+                self.table.remove(&by);
+                return self.publish();
+            }
+            if self.table.take_unreported(&by).is_some() {
+                self.publish();
+            }
+        }
+    }
+
+    /// Updates the notice about rejections. Also lists the nodes that consider this one removed in
+    /// its metadata, so that the other members on this side dial them too.
+    fn publish(&self) {
+        let contested = self.persistent();
+        // Each kind of rejection is announced once, however many nodes report it later.
+        let grade = u8::try_from(contested.len()).unwrap_or(u8::MAX);
+        let all = |each: fn(&RejectionReport) -> &str| {
+            contested.iter().map(each).collect::<Vec<_>>().join("; ")
+        };
+        let state = NoticeText::new(all(|c| &c.message), all(|c| &c.hint)).grade(grade);
+        self.notices.set(NoticeKind::Contested, (grade > 0).then_some(state));
+        let mut objectors = self.table.mutually_removed();
+        objectors.truncate(OBJECTORS_MAX);
+        self.node_meta.update(|own| own.objectors = objectors);
+    }
+}
+
+/// Whether this refusal code means that the node has left the cluster: it is standalone or in
+/// another one.
+pub(super) fn has_left_cluster(code: RefusalCode) -> bool {
+    matches!(code, RefusalCode::Standalone | RefusalCode::WrongDataCenter)
+}

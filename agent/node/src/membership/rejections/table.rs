@@ -1,0 +1,149 @@
+//! The table of recorded rejections, one per node.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerage_types::id::NodeId;
+use tokio::time::Instant;
+
+/// Maximum number of recorded rejections. More would add no information.
+const REJECTIONS_MAX: usize = 16;
+
+/// How long a rejection must persist to be reported. By then an admission has propagated.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+
+/// Why a node rejects this node's membership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MembershipRejectionReason {
+    /// This node's admission chain includes a node that had left or was removed before the
+    /// rejecting node learned of the admission.
+    AdmittedBy(NodeId),
+    /// Each side removed the other before learning of its own removal.
+    PutOutBoth {
+        /// The node on which this node's removal was requested.
+        by: NodeId,
+    },
+}
+
+/// The rejections of this node's membership, by rejecting node.
+#[derive(Debug, Default)]
+pub(super) struct RejectionTable(Mutex<BTreeMap<NodeId, RejectionEntry>>);
+
+#[derive(Debug, Clone, Copy)]
+struct RejectionEntry {
+    reason: MembershipRejectionReason,
+    since: Instant,
+    last: Instant,
+    is_reported: bool,
+}
+
+impl RejectionEntry {
+    fn is_persistent(&self) -> bool {
+        self.last - self.since >= REPORT_AFTER
+    }
+}
+
+impl RejectionTable {
+    /// Records a rejection. Returns whether a new entry was added.
+    pub(super) fn record(&self, by: NodeId, grounds: MembershipRejectionReason) -> bool {
+        let now = Instant::now();
+        let mut objections = self.lock();
+        if let Some(objection) = objections.get_mut(&by) {
+            (objection.reason, objection.last) = (grounds, now);
+            return false;
+        }
+        let has_capacity = objections.len() < REJECTIONS_MAX;
+        if has_capacity {
+            let objection =
+                RejectionEntry { reason: grounds, since: now, last: now, is_reported: false };
+            objections.insert(by, objection);
+        }
+        has_capacity
+    }
+
+    /// Returns the nodes with reported rejections, grouped by reason.
+    pub(super) fn reported(&self) -> BTreeMap<MembershipRejectionReason, Vec<NodeId>> {
+        let mut standing: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (by, objection) in self.lock().iter().filter(|(_, objection)| objection.is_reported) {
+            standing.entry(objection.reason).or_default().push(*by);
+        }
+        standing
+    }
+
+    /// Returns the nodes with a reported mutual removal.
+    pub(super) fn mutually_removed(&self) -> Vec<NodeId> {
+        let objections = self.lock();
+        let of_both = |o: &&RejectionEntry| {
+            o.is_reported && matches!(o.reason, MembershipRejectionReason::PutOutBoth { .. })
+        };
+        objections.iter().filter(|(_, o)| of_both(o)).map(|(by, _)| *by).collect()
+    }
+
+    pub(super) fn contains(&self, by: &NodeId) -> bool {
+        self.lock().contains_key(by)
+    }
+
+    /// Returns the reason for a node's rejection.
+    pub(super) fn reason(&self, by: &NodeId) -> Option<MembershipRejectionReason> {
+        self.lock().get(by).map(|objection| objection.reason)
+    }
+
+    /// Returns the reason for a node's rejection, if it has been reported.
+    pub(super) fn reported_reason(&self, by: &NodeId) -> Option<MembershipRejectionReason> {
+        let objection = self.lock().get(by).copied();
+        objection.filter(|objection| objection.is_reported).map(|objection| objection.reason)
+    }
+
+    pub(super) fn remove(&self, by: &NodeId) {
+        self.lock().remove(by);
+    }
+
+    /// Marks a persistent, unreported rejection as reported and returns its reason.
+    pub(super) fn take_unreported(&self, by: &NodeId) -> Option<MembershipRejectionReason> {
+        let mut objections = self.lock();
+        let objection = objections.get_mut(by).filter(|o| o.is_persistent() && !o.is_reported)?;
+        objection.is_reported = true;
+        Some(objection.reason)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, RejectionEntry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const ADMITTED: MembershipRejectionReason =
+        MembershipRejectionReason::AdmittedBy(NodeId([9; 32]));
+
+    fn node(n: u8) -> NodeId {
+        NodeId([n; 32])
+    }
+
+    /// An admission and the removal of its writer propagate independently, so one rejection may be
+    /// transient.
+    #[tokio::test(start_paused = true)]
+    async fn only_persistent_rejections_are_reported_once() {
+        let table = RejectionTable::default();
+        assert!(table.record(node(1), ADMITTED));
+        sleep(REPORT_AFTER).await;
+        assert_eq!(table.take_unreported(&node(1)), None);
+        assert!(!table.record(node(1), ADMITTED), "it is known already");
+        assert!(table.reported().is_empty());
+        assert_eq!(table.take_unreported(&node(1)), Some(ADMITTED));
+        assert_eq!(table.take_unreported(&node(1)), None);
+        assert_eq!(table.reported(), [(ADMITTED, vec![node(1)])].into());
+    }
+
+    #[test]
+    fn table_size_is_bounded() {
+        let table = RejectionTable::default();
+        let kept = (0..u8::MAX).filter(|n| table.record(node(*n), ADMITTED)).count();
+        assert_eq!((kept, table.lock().len()), (REJECTIONS_MAX, REJECTIONS_MAX));
+    }
+}

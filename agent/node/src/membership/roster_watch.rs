@@ -1,0 +1,102 @@
+//! Reacts to roster changes: publishes events and disconnects ex-members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerage_cluster::roster::{MembershipState, Roster};
+use peerage_cluster::wire::CloseCode;
+use peerage_mesh::Mesh;
+use peerage_types::id::NodeId;
+use tokio::sync::{mpsc, watch};
+use tracing::{debug, info};
+
+use super::end::MembershipEnd;
+use super::events::EventSink;
+use super::hello::HelloState;
+use super::members::Members;
+use super::refute_removal::RemovalRefuter;
+use super::tasks::Tasks;
+use crate::feed::FeedEvent;
+
+/// How long the connection to a removed peer stays open, so that it learns of its removal.
+const REMOVAL_LINGER: Duration = Duration::from_secs(1);
+
+/// The task that reacts to roster changes.
+pub(super) struct RosterWatcher {
+    pub(super) members: Members,
+    /// Publishes the set of other members to the failure detector and the metadata task.
+    pub(super) others: watch::Sender<BTreeSet<NodeId>>,
+    pub(super) hello_state: HelloState,
+    pub(super) mesh: Mesh,
+    pub(super) events: EventSink,
+    pub(super) refuter: RemovalRefuter,
+    /// Receives the end of this membership once this node is no longer a member.
+    pub(super) ended: mpsc::Sender<MembershipEnd>,
+    pub(super) tasks: Tasks,
+}
+
+impl RosterWatcher {
+    /// Watches the roster until this node is no longer a member.
+    pub(super) async fn run(self) {
+        let me = self.members.me;
+        let mut views = self.members.views();
+        let mut before = views.borrow_and_update().roster.clone();
+        loop {
+            let roster = views.borrow_and_update().roster.clone();
+            for event in roster.events_since(&before) {
+                let feed_event = FeedEvent::of_roster(&event, &roster);
+                info!("{}", feed_event.message);
+                self.events.publish(feed_event);
+            }
+            self.others.send_if_modified(|current| {
+                let now = roster.others(me).collect();
+                let changed = *current != now;
+                *current = now;
+                changed
+            });
+            self.hello_state.refresh().await;
+            self.mesh.review_paths();
+            if before.member(&me).is_some_and(|me| !me.is_current()) {
+                self.reconnect_active_view();
+            }
+            self.disconnect_ex_members(&roster);
+            let is_out = roster.member(&me).is_some_and(|me| !me.is_current());
+            if is_out && !self.refuter.try_refute().await {
+                let standing = self.members.roster().member(&me).map(|me| me.standing.clone());
+                let standing = standing.unwrap_or(MembershipState::Member);
+                let _ = self.ended.send(MembershipEnd::Standing(standing)).await;
+                return;
+            }
+            before = roster;
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Reconnects to the active view, whose members rejected this node while it was not a member.
+    fn reconnect_active_view(&self) {
+        for peer in self.members.active_view().members {
+            let mesh = self.mesh.clone();
+            self.tasks.spawn(async move {
+                if let Err(error) = mesh.connect(peer).await {
+                    debug!(peer = %peer.short(), %error, "not connected");
+                }
+            });
+        }
+    }
+
+    /// Closes the connections to ex-members after a grace period.
+    fn disconnect_ex_members(&self, roster: &Roster) {
+        let gone = roster.all().filter(|m| !m.is_current() && self.mesh.is_connected(m.id));
+        for peer in gone.map(|member| member.id) {
+            let (members, mesh) = (self.members.clone(), self.mesh.clone());
+            self.tasks.spawn(async move {
+                tokio::time::sleep(REMOVAL_LINGER).await;
+                if !members.roster().is_current(&peer) {
+                    mesh.close(peer, CloseCode::Removed, "no longer a member");
+                }
+            });
+        }
+    }
+}

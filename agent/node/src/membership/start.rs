@@ -1,0 +1,283 @@
+//! Starts a membership and wires up its tasks.
+//!
+//! There are two steps. [`Membership::start`] starts the local parts, so that the mesh's gate can
+//! authorize callers. [`Membership::open`] then starts communicating with the other members.
+
+use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use peerage_host::clock::Clock;
+use peerage_swim::liveness::Liveness;
+use peerage_swim::overlay::ActiveView;
+use peerage_types::address::Address;
+use peerage_types::id::NodeId;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use tokio::sync::{Notify, mpsc, watch};
+
+use super::Membership;
+use super::active_view::keep_connections;
+use super::addresses::publish_addresses;
+use super::bulk_sync::sync_large_commits;
+use super::clock_skew::{ClockSkewMonitor, ClockSkewStatus, ClockStatusSinks};
+use super::commits::CommitPublisher;
+use super::deps::MembershipDeps;
+use super::digest_exchange::{compare_digests, publish_digest};
+use super::end::MembershipEnd;
+use super::events::EventSink;
+use super::gc::{GcCoordinator, serve_gc_requests};
+use super::hello::HelloState;
+use super::inbound::{
+    Inbound, forward_datagrams, forward_messages, receive_pushes, serve_invite_queries,
+    serve_sessions,
+};
+use super::isolation::{IsolationDetector, update_isolation_notice};
+use super::key_distribution::share_keys;
+use super::lag::LagTracker;
+use super::liveness::{self, LivenessHandle, ReceivedDatagram};
+use super::members::Members;
+use super::node_meta::{self, NodeMetaHandle, ReceivedMessage};
+use super::notices::{update_member_notices, update_settings_notices};
+use super::notify_removed::RemovalNotifier;
+use super::outbound::{MeshDatagrams, MeshMessages, MeshOutbox};
+use super::peer_events::PeerEventHandler;
+use super::refute_removal::RemovalRefuter;
+use super::rejections::MembershipRejections;
+use super::roster_watch::RosterWatcher;
+use super::sessions::Sessions;
+use super::state_changes::{forward_local_health, forward_relay_hints, handle_liveness_events};
+use super::tasks::Tasks;
+use crate::replica::receipts::Receipts;
+use crate::replica::sync::Pusher;
+use crate::replica::{Disk, ReplicaTask, Views};
+
+/// The state passed from [`Membership::start`] to [`Membership::open`].
+pub struct MembershipStartup {
+    inbound: Inbound,
+    /// The failure detector's inbox.
+    heard: mpsc::Sender<ReceivedDatagram>,
+    /// The metadata task's inbox.
+    received: mpsc::Sender<ReceivedMessage>,
+    others: watch::Sender<BTreeSet<NodeId>>,
+    addresses: watch::Receiver<Vec<Address>>,
+    clock: Clock,
+    look: node_meta::host::HostSampler,
+    time: watch::Sender<ClockSkewStatus>,
+    /// Notified when a commit is too large to be pushed to the other members.
+    large: Arc<Notify>,
+}
+
+impl Membership {
+    /// Starts the parts that need no other node. Call [`Membership::open`] once the mesh's gate can
+    /// see the membership.
+    pub async fn start<D: Disk>(parts: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
+        let (me, datacenter) = (parts.key.node_id(), parts.replica.datacenter());
+        let (own, hello) = (parts.node_meta(), parts.hello());
+        let (clock, mesh) = (parts.clock, parts.mesh);
+        let tasks = Tasks::default();
+        let receipts = Arc::new(Receipts::default());
+        let large = Arc::new(Notify::new());
+        let (keeps, kept) = watch::channel(ActiveView::default());
+        let outlet = |views: watch::Receiver<Views>| {
+            let outbox = Arc::new(MeshOutbox(mesh.clone()));
+            let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
+            let (changes, events) = (parts.changes, parts.happenings.clone());
+            CommitPublisher { pusher, changes, events, views, large: large.clone(), clock }
+        };
+        let (task, replica) =
+            ReplicaTask::new(parts.replica, parts.disk, outlet, receipts.clone(), clock);
+        let others: watch::Sender<BTreeSet<NodeId>> =
+            watch::Sender::new(replica.views().borrow().roster.others(me).collect());
+        let (heard, datagrams) = mpsc::channel(liveness::INBOX_LEN);
+        let liveness = LivenessHandle::spawn(
+            parts.key.clone(),
+            Liveness::new(me, parts.boot, parts.connections, StdRng::seed_from_u64(rand::random())),
+            keeps,
+            clock,
+            others.subscribe(),
+            datagrams,
+            MeshDatagrams(mesh.clone()),
+        );
+        let (received, messages) = mpsc::channel(node_meta::INBOX_LEN);
+        let vitals = NodeMetaHandle::spawn(
+            parts.key.clone(),
+            parts.boot,
+            datacenter,
+            own,
+            (others.subscribe(), kept.clone()),
+            messages,
+            MeshMessages(mesh.clone()),
+        );
+        tasks.spawn(run_replica(task, parts.ended.clone()));
+
+        let greeting = HelloState::new(me, replica.clone(), hello);
+        greeting.refresh().await;
+        let members = Members::new(me, &replica, &liveness, kept);
+        let objections = MembershipRejections::new(
+            members.clone(),
+            mesh.clone(),
+            parts.notices.clone(),
+            vitals.clone(),
+            tasks.clone(),
+        );
+        let (time, time_rx) = watch::channel(ClockSkewStatus::default());
+        let this = Arc::new(Self {
+            datacenter,
+            me,
+            sessions: Sessions::new(members.clone(), replica.clone(), receipts, mesh.clone()),
+            horizon: IsolationDetector::new(
+                members.clone(),
+                mesh.clone(),
+                greeting.clone(),
+                parts.network,
+            ),
+            calling: RemovalNotifier::new(
+                members.clone(),
+                objections.clone(),
+                vitals.clone(),
+                mesh.clone(),
+            ),
+            forgetting: GcCoordinator::new(members.clone(), replica.clone(), mesh.clone(), clock),
+            chronicle: EventSink::new(parts.happenings, clock),
+            lagging: LagTracker::default(),
+            pending: Arc::default(),
+            notices: parts.notices,
+            hello_state: greeting,
+            ended: parts.ended,
+            time: time_rx,
+            members,
+            objections,
+            replica,
+            liveness,
+            vitals,
+            mesh,
+            tasks,
+        });
+        let opening = MembershipStartup {
+            inbound: parts.inbound,
+            heard,
+            received,
+            others,
+            addresses: parts.addresses,
+            clock,
+            look: parts.look,
+            time,
+            large,
+        };
+        (this, opening)
+    }
+
+    /// Starts the tasks that communicate with other members.
+    pub fn open(&self, opening: MembershipStartup) {
+        let MembershipStartup { inbound, others, time, clock, .. } = opening;
+        let (members, mesh) = (|| self.members.clone(), || self.mesh.clone());
+        let (replica, sessions) = (|| self.replica.clone(), || self.sessions.clone());
+        let (liveness, vitals) = (|| self.liveness.clone(), || self.vitals.clone());
+        let (notices, chronicle) = (|| self.notices.clone(), || self.chronicle.clone());
+        let (greeting, tasks) = (|| self.hello_state.clone(), || self.tasks.clone());
+
+        // Incoming traffic.
+        self.tasks.spawn(forward_datagrams(inbound.datagrams, opening.heard));
+        self.tasks.spawn(forward_messages(inbound.vitals, opening.received));
+        self.tasks.spawn(receive_pushes(inbound.frames, members(), sessions(), mesh(), tasks()));
+        self.tasks.spawn(serve_sessions(inbound.sessions, replica(), sessions(), tasks()));
+        self.tasks.spawn(serve_invite_queries(
+            inbound.questions,
+            members(),
+            self.pending.clone(),
+            tasks(),
+        ));
+        self.tasks.spawn(serve_gc_requests(inbound.cuts, members(), replica(), tasks()));
+        self.tasks.spawn(compare_digests(
+            inbound.digests,
+            self.liveness.digest_mismatches(),
+            members(),
+            sessions(),
+            mesh(),
+            tasks(),
+        ));
+        let listeners = ClockStatusSinks {
+            status: time,
+            node_meta: vitals(),
+            replica: replica(),
+            notices: notices(),
+        };
+        let timekeeper =
+            ClockSkewMonitor::new(mesh(), others.subscribe(), clock, listeners, tasks());
+        self.tasks.spawn(timekeeper.run(inbound.clocks));
+
+        // Reactions to state changes.
+        let appeal = RemovalRefuter {
+            members: members(),
+            replica: replica(),
+            sessions: sessions(),
+            mesh: mesh(),
+            clock,
+        };
+        let belonging = RosterWatcher {
+            members: members(),
+            others,
+            hello_state: greeting(),
+            mesh: mesh(),
+            events: chronicle(),
+            refuter: appeal,
+            ended: self.ended.clone(),
+            tasks: tasks(),
+        };
+        self.tasks.spawn(belonging.run());
+        let meetings = PeerEventHandler {
+            members: members(),
+            mesh: mesh(),
+            liveness: liveness(),
+            sessions: sessions(),
+            notices: notices(),
+            events: chronicle(),
+            tasks: tasks(),
+        };
+        self.tasks.spawn(meetings.run());
+        self.tasks.spawn(keep_connections(members(), mesh(), tasks()));
+        self.tasks.spawn(handle_liveness_events(
+            liveness(),
+            members(),
+            mesh(),
+            chronicle(),
+            tasks(),
+        ));
+        self.tasks.spawn(forward_relay_hints(self.liveness.statuses(), mesh()));
+        self.tasks.spawn(forward_local_health(self.liveness.local_health_multiplier(), mesh()));
+        self.tasks.spawn(publish_addresses(
+            opening.addresses,
+            members(),
+            greeting(),
+            vitals(),
+            replica(),
+        ));
+        self.tasks.spawn(sync_large_commits(opening.large, members(), sessions(), tasks()));
+
+        // Publishing and periodic work.
+        self.tasks.spawn(publish_digest(self.me, replica(), vitals(), liveness()));
+        self.tasks.spawn(share_keys(members(), replica()));
+        self.tasks.spawn(self.lagging.clone().run(members(), replica(), vitals(), clock));
+        self.tasks.spawn(node_meta::host::publish_samples(vitals(), opening.look));
+        self.tasks.spawn(update_member_notices(members(), vitals(), notices()));
+        self.tasks.spawn(update_isolation_notice(self.horizon.clone(), notices()));
+        self.tasks.spawn(update_settings_notices(replica(), members(), notices()));
+        self.tasks.spawn(self.calling.clone().run());
+        self.tasks.spawn(self.forgetting.clone().run(notices()));
+    }
+}
+
+/// Runs the replica task. A failure or panic is reported as a permanent disk failure, which stops
+/// the agent: a bug in the core must not leave an agent that looks alive but never responds.
+async fn run_replica<D: Disk>(
+    task: ReplicaTask<D, CommitPublisher>,
+    ended: mpsc::Sender<MembershipEnd>,
+) {
+    let outcome = AssertUnwindSafe(task.run()).catch_unwind().await;
+    let outcome = outcome.unwrap_or_else(|_| Err("the replica's task panicked".into()));
+    if let Err(cause) = outcome {
+        let _ = ended.send(MembershipEnd::Disk(cause)).await;
+    }
+}

@@ -1,0 +1,95 @@
+//! Ends a membership on disk: one commit makes the node standalone, and its cluster data is
+//! archived afterwards.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use peerage_host::clock::rfc3339;
+use peerage_store::Write;
+use peerage_types::id::DataCenterId;
+use tracing::{info, warn};
+
+use super::disk::{META_DATACENTER, META_NOTICE, META_PAST};
+use super::{Node, NodeError, Notice};
+use crate::admission::last_membership::LastMembership;
+use crate::membership::MembershipEnd;
+use crate::replica::ReplicaHandle;
+
+/// The state guarded by the transition lock.
+#[derive(Debug, Default)]
+pub(super) struct TransitionState {
+    /// Why the last membership ended, while its data has not been archived yet. No new membership
+    /// can start until it has.
+    pub(super) pending_archive: Option<&'static str>,
+}
+
+impl Node {
+    /// Builds the record of the ending membership, for peers that still consider this node a
+    /// member.
+    pub(super) async fn last_membership_record(
+        &self,
+        replica: &ReplicaHandle,
+        datacenter: DataCenterId,
+        how: String,
+    ) -> LastMembership {
+        let me = self.id();
+        let without = LastMembership { datacenter, how: how.clone(), evidence: Vec::new() };
+        let past = replica.read(move |replica| LastMembership::of(replica, &me, how)).await;
+        past.unwrap_or_else(|error| {
+            warn!(%error, "the end of this node's membership cannot be shown");
+            without
+        })
+    }
+
+    /// Makes the node standalone and archives the replica. Returns the archive's path.
+    pub(super) async fn become_standalone(
+        &self,
+        turn: &mut TransitionState,
+        notice: Notice,
+        past: LastMembership,
+        reason: &'static str,
+    ) -> Result<PathBuf, NodeError> {
+        let writes = vec![
+            Write::MetaDelete { name: META_DATACENTER },
+            notice.to_write(META_NOTICE),
+            Write::Meta { name: META_PAST, value: past.encode() },
+        ];
+        if let Err(error) = self.parts.store.commit(writes).await {
+            // The membership's tasks have stopped, but its end cannot be stored, so the agent must
+            // restart.
+            let _ = self.ended.try_send(MembershipEnd::Disk(error.to_string().into()));
+            return Err(error.into());
+        }
+        self.parts.past.send_replace(Some(Arc::new(past)));
+        self.parts.membership.send_replace(None);
+        self.notice.send_replace(Some(notice));
+        self.show_notices();
+        self.archive(turn, reason).await
+    }
+
+    /// Archives the data of the last membership and returns the archive's path.
+    pub(super) async fn archive(
+        &self,
+        turn: &mut TransitionState,
+        reason: &'static str,
+    ) -> Result<PathBuf, NodeError> {
+        turn.pending_archive = Some(reason);
+        let at = rfc3339(self.now().wall_ms).replace(':', "");
+        let put = self.parts.store.archive(&format!("{reason}-{at}")).await;
+        let backup = put.map_err(NodeError::PutAside)?;
+        turn.pending_archive = None;
+        info!(backup = %backup.display(), "the cluster data was archived");
+        Ok(backup)
+    }
+
+    /// Retries a failed archive step, so that the store is free for a new membership.
+    pub(super) async fn finish_pending_archive(
+        &self,
+        turn: &mut TransitionState,
+    ) -> Result<(), NodeError> {
+        match turn.pending_archive {
+            Some(reason) => self.archive(turn, reason).await.map(drop),
+            None => Ok(()),
+        }
+    }
+}

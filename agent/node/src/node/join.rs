@@ -1,0 +1,252 @@
+//! Creating or joining a cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::invitation::{JoinInformation, Secret, TokenError};
+use peerage_cluster::roster::{NodeName, Roster, datacenter_name, datacenter_path, member_path};
+use peerage_crdt::{Actor, Outputs, Replica};
+use peerage_mesh::{DialError, Mesh};
+use peerage_store::Write;
+use peerage_types::address::Address;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::notice::NoticeKind;
+use quinn::Connection;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::disk::{META_DATACENTER, META_NOTICE, META_PAST};
+use super::{Node, NodeError};
+use crate::admission::join::{Dialler, JoinError, Joiner, SeedDialError};
+use crate::admission::steps::JoinProgress;
+use crate::membership::Membership;
+use crate::replica::{Edits, WriteFailure, new_incarnation};
+
+/// Timeout for a dry run of a join.
+const CHECK_JOIN_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The parameters for a dry run of a join.
+#[derive(Debug, Clone, Default)]
+pub struct CheckJoin {
+    /// The Join Information.
+    pub token: String,
+    /// The password, if the Join Information has no embedded secret.
+    pub password: Option<String>,
+    /// The node name, or `None` for the default.
+    pub name: Option<String>,
+    /// Whether it takes the name over from a member that is down.
+    pub replace: bool,
+    /// The addresses to advertise. If empty, the node's own links are used.
+    pub addresses: Vec<Address>,
+}
+
+impl Node {
+    /// Creates a cluster.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn create(&self, name: &str, actor: Actor) -> Result<Arc<Membership>, NodeError> {
+        self.create_with(name, actor, Edits::new()).await
+    }
+
+    /// Creates a cluster with additional edits in its first commit.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn create_with(
+        &self,
+        name: &str,
+        actor: Actor,
+        initial: Edits,
+    ) -> Result<Arc<Membership>, NodeError> {
+        let mut turn = self.transition.lock().await;
+        self.check_standalone()?;
+        let name = datacenter_name(name)?;
+        let own = self.own_name()?;
+        self.finish_pending_archive(&mut turn).await?;
+        let (me, now) = (self.id(), self.now());
+        let datacenter = DataCenterId::founded(&me, now.wall_ms);
+        let mut replica = Replica::new(datacenter, self.parts.key.clone(), self.limits.clone());
+        let admission =
+            Roster::default().admission(&me, &own, &self.addresses(), None, now.wall_ms);
+        let founding = Roster::create_cluster_edit(&name, now.wall_ms);
+        let mut edits = vec![(datacenter_path(), founding), (member_path(&me), admission)];
+        edits.extend(initial);
+        let (_, outputs) = replica.write_all(edits, actor.clone(), new_incarnation(), now)?;
+        self.become_member(replica, &outputs).await?;
+        let message = format!("{} founded {name} on {own}", actor.who);
+        self.publish_event("created", message);
+        self.membership().ok_or(NodeError::Standalone)
+    }
+
+    /// Joins a cluster with Join Information. Also returns the name of the admitting seed. With
+    /// `replace`, this node takes over the name of a member that is down, which is removed.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn join(
+        &self,
+        token: &str,
+        password: Option<&str>,
+        name: Option<&str>,
+        replace: bool,
+    ) -> Result<(Arc<Membership>, String), NodeError> {
+        let mut turn = self.transition.lock().await;
+        self.check_standalone()?;
+        let (information, secret) = parse_join_information(token, password)?;
+        let joiner = self.joiner(name, replace)?;
+        self.finish_pending_archive(&mut turn).await?;
+        let _entering = JoiningGuard::begin(&self.parts.entering);
+        let _way = self.steps.begin();
+        let dialler = JoinDialler(self.parts.mesh.clone());
+        // Seeds may be slow, so a shutdown cancels the join.
+        let joining = joiner.join(&information, &secret, &dialler);
+        let admission = self.stopping.run_until_cancelled(joining).await;
+        let admission = admission.ok_or(WriteFailure::Stopping)??;
+        self.become_member(admission.replica, &admission.outputs).await?;
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        let datacenter = membership.roster().datacenter_name.clone();
+        self.publish_event(
+            "joined",
+            format!("{} joined {datacenter} by {}", joiner.name, admission.seed),
+        );
+        Ok((membership, admission.seed))
+    }
+
+    /// Performs a dry run of [`join`](Self::join). Returns the name of the seed that would admit
+    /// this node.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn check_join(&self, asked: &CheckJoin) -> Result<String, NodeError> {
+        // Fail instead of queueing behind another transition.
+        let _turn = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
+        self.check_standalone()?;
+        let (information, secret) =
+            parse_join_information(&asked.token, asked.password.as_deref())?;
+        let mut joiner = self.joiner(asked.name.as_deref(), asked.replace)?;
+        if !asked.addresses.is_empty() {
+            joiner.addresses.clone_from(&asked.addresses);
+        }
+        // The gate accepts the seed's dial-back only while this node is joining.
+        let _entering = JoiningGuard::begin(&self.parts.entering);
+        let dialler = JoinDialler(self.parts.mesh.clone());
+        let checking = timeout(CHECK_JOIN_TIMEOUT, joiner.check(&information, &secret, &dialler));
+        let seed =
+            self.stopping.run_until_cancelled(checking).await.ok_or(WriteFailure::Stopping)?;
+        let silent = |_| JoinError::Unreachable { tried: Vec::new(), after: CHECK_JOIN_TIMEOUT };
+        Ok(seed.map_err(silent)??)
+    }
+
+    /// Returns the progress of a running join.
+    pub fn steps(&self) -> &JoinProgress {
+        &self.steps
+    }
+
+    /// Builds the [`Joiner`] for this node.
+    fn joiner(&self, name: Option<&str>, replace: bool) -> Result<Joiner, NodeError> {
+        let name = match name {
+            Some(name) => name.parse::<NodeName>()?,
+            None => self.own_name()?,
+        };
+        Ok(Joiner {
+            key: self.parts.key.clone(),
+            name: name.to_string(),
+            addresses: self.addresses(),
+            version: self.parts.version.clone(),
+            replace,
+            limits: self.limits.clone(),
+            store: self.parts.store.clone(),
+            clock: self.parts.clock,
+            steps: self.steps.clone(),
+        })
+    }
+
+    pub(super) fn check_standalone(&self) -> Result<(), NodeError> {
+        if self.stopping.is_cancelled() {
+            return Err(WriteFailure::Stopping.into());
+        }
+        if let Some(notice) = &*self.duplicate_identity.borrow() {
+            return Err(NodeError::Twin(notice.message.clone()));
+        }
+        match self.membership() {
+            None => Ok(()),
+            Some(membership) => Err(already_member(&membership.roster(), membership.datacenter)),
+        }
+    }
+
+    /// Commits a new replica and starts the membership.
+    pub(super) async fn become_member(
+        &self,
+        mut replica: Replica,
+        outputs: &Outputs,
+    ) -> Result<(), NodeError> {
+        let mut writes = vec![
+            Write::ClearReplica,
+            Write::Meta { name: META_DATACENTER, value: replica.datacenter().0.to_vec() },
+            Write::MetaDelete { name: META_NOTICE },
+        ];
+        writes.extend(outputs.commit.ops.iter().cloned().map(Write::Replica));
+        let is_back =
+            self.last_membership().is_some_and(|past| past.datacenter == replica.datacenter());
+        writes.extend(is_back.then_some(Write::MetaDelete { name: META_PAST }));
+        self.parts.store.commit(writes).await?;
+        replica.committed(&outputs.commit);
+        self.parts.past.send_if_modified(|past| is_back && past.take().is_some());
+        self.notice.send_replace(None);
+        self.show_notices();
+        self.notices.set(NoticeKind::Joins, None);
+        self.start(replica).await;
+        Ok(())
+    }
+}
+
+/// Parses Join Information, and obtains and checks its secret.
+fn parse_join_information(
+    token: &str,
+    password: Option<&str>,
+) -> Result<(JoinInformation, Secret), NodeError> {
+    let information = JoinInformation::parse(token)?;
+    let secret = match (&information.secret, password) {
+        (Some(secret), _) => secret.clone(),
+        (None, Some(password)) => Secret::from_password(password)?,
+        (None, None) => return Err(NodeError::PasswordNeeded),
+    };
+    if !information.matches_secret(&secret) {
+        return Err(TokenError::Password.into());
+    }
+    Ok((information, secret))
+}
+
+/// Returns the error for a member that tries to create or join a cluster.
+pub(super) fn already_member(roster: &Roster, datacenter: DataCenterId) -> NodeError {
+    NodeError::AlreadyMember { name: roster.datacenter_name.clone(), id: datacenter }
+}
+
+/// Signals to the mesh's gate that the node is joining, until dropped.
+struct JoiningGuard<'a>(&'a watch::Sender<bool>);
+
+impl<'a> JoiningGuard<'a> {
+    fn begin(entering: &'a watch::Sender<bool>) -> Self {
+        entering.send_replace(true);
+        Self(entering)
+    }
+}
+
+impl Drop for JoiningGuard<'_> {
+    fn drop(&mut self) {
+        self.0.send_replace(false);
+    }
+}
+
+/// Dials seeds through the mesh.
+struct JoinDialler(Mesh);
+
+impl Dialler for JoinDialler {
+    async fn dial(&self, node: NodeId, address: Address) -> Result<Connection, SeedDialError> {
+        self.0.dial_join(node, &[address]).await.map_err(|error| match error {
+            DialError::Full => SeedDialError::Full,
+            error => SeedDialError::Failed(error.to_string()),
+        })
+    }
+}

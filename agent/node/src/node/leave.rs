@@ -1,0 +1,152 @@
+//! Graceful leave: the node checks that another member has all its changes, notifies the others,
+//! and archives its data.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream;
+use peerage_cluster::leave_check::Loss;
+use peerage_cluster::roster::{Roster, member_path};
+use peerage_cluster::wire::CloseCode;
+use peerage_crdt::Actor;
+use peerage_host::clock::rfc3339;
+use peerage_types::id::{DataCenterId, NodeId};
+use rand::seq::SliceRandom;
+use tokio::time::{Instant, timeout};
+
+use super::notice::LEFT_HINT;
+use super::{Node, NodeError, Notice};
+use crate::membership::{Members, Sessions};
+use crate::replica::ReplicaHandle;
+
+/// Timeout for the live members to acknowledge the leave.
+const LEAVE_ACK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout for any member to confirm that it has all of this node's changes.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of concurrent sessions. A hanging member occupies one slot.
+const CONCURRENT_SYNCS: usize = 4;
+
+/// The result of leaving a cluster.
+#[derive(Debug, Clone)]
+pub struct LeaveOutcome {
+    /// The Data Center's name.
+    pub datacenter_name: String,
+    /// Its id.
+    pub datacenter: DataCenterId,
+    /// The names of the members that acknowledged the leave.
+    pub told: Vec<String>,
+    /// The path of the archived data.
+    pub backup: PathBuf,
+    /// Instructions for the operator if there were other members and none acknowledged.
+    pub unheard: Option<Notice>,
+}
+
+impl Node {
+    /// Leaves the cluster: notifies the others, archives the data and makes the node standalone.
+    /// Without `force`, another member must have all of this node's changes.
+    ///
+    /// # Errors
+    /// [`NodeError`]; after [`NodeError::Loss`] the node is still a member.
+    pub async fn leave(&self, actor: Actor, force: bool) -> Result<LeaveOutcome, NodeError> {
+        let mut turn = self.transition.lock().await;
+        if let Some(notice) = &*self.duplicate_identity.borrow() {
+            return Err(NodeError::Twin(notice.message.clone()));
+        }
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        // From here on this node acknowledges no write, since the write might be lost with the
+        // node.
+        let _closed = membership.replica.close();
+        // Barrier: earlier writes are on disk after this, so the sessions below include them.
+        membership.replica.read(|_| ()).await?;
+        if !force
+            && let Some(loss) =
+                potential_loss(&membership.members, &membership.sessions, &membership.replica)
+                    .await?
+        {
+            return Err(NodeError::Loss(loss));
+        }
+        let (me, roster, alive) = (self.id(), membership.roster(), membership.members.alive());
+        let who = actor.who.clone();
+        let edit = Roster::leave_edit(self.now().wall_ms);
+        let replica = &membership.replica;
+        let acknowledged = replica.write_unchecked(member_path(&me), edit, actor, true).await?;
+        let acked_by = match &acknowledged.receipts {
+            Some(receipts) => {
+                let deadline = Instant::now() + LEAVE_ACK_TIMEOUT;
+                receipts.wait_until(deadline, |nodes| nodes.is_superset(&alive)).await
+            }
+            None => Default::default(),
+        };
+        let datacenter = &roster.datacenter_name;
+        let past = self
+            .last_membership_record(
+                &membership.replica,
+                membership.datacenter,
+                format!("left {datacenter}: {who}"),
+            )
+            .await;
+        membership.stop(true).await;
+        self.parts.mesh.disconnect_all(CloseCode::Leaving, "the node leaves the Data Center");
+        let is_heard = !acked_by.is_empty() || roster.others(me).next().is_none();
+        let unheard = (!is_heard).then(|| unacknowledged_notice(&roster.name_of(&me)));
+        // Persisted, so that Join Information left in the configuration does not rejoin the node
+        // automatically.
+        let notice = Notice {
+            message: format!(
+                "{who} took this node out of {datacenter} at {}{}",
+                rfc3339(self.now().wall_ms),
+                unheard.as_ref().map_or_else(String::new, |u| format!("; {}", u.message))
+            ),
+            hint: match &unheard {
+                Some(unheard) => format!("{}; {LEFT_HINT}", unheard.hint),
+                None => LEFT_HINT.into(),
+            },
+            removed: false,
+        };
+        let backup = self.become_standalone(&mut turn, notice, past, "left").await?;
+        let heard = if is_heard { "" } else { ", and nobody heard" };
+        self.publish_event("left", format!("{who} left {datacenter}{heard}"));
+        Ok(LeaveOutcome {
+            datacenter_name: roster.datacenter_name.clone(),
+            datacenter: membership.datacenter,
+            told: acked_by.iter().map(|id| roster.name_of(id)).collect(),
+            backup,
+            unheard,
+        })
+    }
+}
+
+/// Returns what would be lost if the node left now. A completed session proves that a member has
+/// stored all of this node's changes. A leaving member runs no sessions, so two nodes that leave at
+/// once cannot rely on each other.
+async fn potential_loss(
+    members: &Members,
+    sessions: &Sessions,
+    replica: &ReplicaHandle,
+) -> Result<Option<Loss>, NodeError> {
+    let mut reached: Vec<NodeId> = members.reachable().into_iter().collect();
+    reached.shuffle(&mut rand::rng());
+    let confirmed = {
+        let asked = stream::iter(reached.clone()).map(|member| sessions.synchronise(member));
+        let confirmed = asked.buffer_unordered(CONCURRENT_SYNCS).any(|held| async move { held });
+        timeout(SYNC_TIMEOUT, confirmed).await.unwrap_or(false)
+    };
+    let seen = sessions.seen_elsewhere();
+    let loss = replica.read(move |r| Loss::of(r, &reached, confirmed, &seen)).await;
+    Ok(loss?)
+}
+
+/// Returns the notice for a leave that no member acknowledged.
+fn unacknowledged_notice(name: &str) -> Notice {
+    Notice {
+        message: "no other member confirmed that it heard, so they show this node as down".into(),
+        hint: format!(
+            "this agent informs the members that contact it, for as long as it runs; if it goes \
+             first, `peerage remove {name}` on one of them"
+        ),
+        removed: false,
+    }
+}

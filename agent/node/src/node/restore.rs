@@ -1,0 +1,206 @@
+//! Backup and restore: a member creates a backup, and a standalone node creates a new cluster from
+//! one.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::slice;
+use std::sync::Arc;
+
+use peerage_api::backup::BackupContents;
+use peerage_cluster::roster::{Roster, datacenter_name, datacenter_path, member_path};
+use peerage_crdt::{
+    Actor, COMMIT_BYTES_MAX, DOCUMENT_BYTES_MAX, Edit, Outputs, Path as DocumentPath, Replica,
+    WriteError,
+};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::AuditStamp;
+use peerage_store::{
+    RecoveredState, Write, forget_received, keep_received, receive, received_dir, strip_received,
+};
+use peerage_types::id::DataCenterId;
+use tokio::task::spawn_blocking;
+
+use super::disk::META_RESTORED;
+use super::{Node, NodeError};
+use crate::backup::{Backup, ClusterRestorePlan};
+use crate::membership::Membership;
+use crate::replica::WriteFailure;
+
+/// Number of documents written per batch, chosen so that a batch of maximum-size documents fits
+/// into one commit.
+const DOCUMENTS_PER_BATCH: usize = COMMIT_BYTES_MAX / DOCUMENT_BYTES_MAX / 2;
+
+/// A cluster that was created from a backup.
+pub struct RestoredCluster {
+    /// This node's membership in the new cluster.
+    pub membership: Arc<Membership>,
+    /// Summary of the backup's contents.
+    pub backup: BackupContents,
+    /// Messages that describe what was not restored.
+    pub left_out: Vec<String>,
+    /// Path at which the backup file is kept.
+    pub kept: PathBuf,
+}
+
+impl Node {
+    /// Creates a backup of this node's cluster data, including the node's key if `with_identity` is
+    /// set. The file is deleted when it is closed.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn back_up(&self, actor: &Actor, with_identity: bool) -> Result<File, NodeError> {
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        let key = with_identity.then(|| self.parts.key.clone());
+        let made = rfc3339(self.now().wall_ms);
+        let file = self.parts.store.back_up(self.id(), key, made).await?;
+        let datacenter = membership.roster().datacenter_name.clone();
+        let keys = if with_identity { ", with the keys of this node" } else { "" };
+        self.publish_event("backup", format!("{} made a backup of {datacenter}{keys}", actor.who));
+        Ok(file)
+    }
+
+    /// Stores a chunk of the backup for [`restore`](Self::restore) at byte offset `at`. Returns the
+    /// number of bytes received so far.
+    ///
+    /// # Errors
+    /// [`NodeError`], for example if the node is not standalone or earlier chunks are missing.
+    pub async fn receive_backup_chunk(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
+        let _turn = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
+        self.receive(at, part).await
+    }
+
+    async fn receive(&self, at: u64, part: Vec<u8>) -> Result<u64, NodeError> {
+        self.check_standalone()?;
+        let folder = self.data_dir()?;
+        let whole = at + part.len() as u64;
+        let receiving = run_blocking(move || {
+            receive(&folder, at, &part).inspect_err(|_| forget_received(&folder))
+        });
+        let there = receiving.await??;
+        if there == whole { Ok(there) } else { Err(NodeError::OtherPart { at, there }) }
+    }
+
+    /// Creates a new cluster with the settings, users, groups, roles and grants of a backup. `part`
+    /// is the last chunk of the backup and starts at byte offset `at`.
+    ///
+    /// # Errors
+    /// [`NodeError`]; the node remains standalone.
+    pub async fn restore(
+        &self,
+        name: Option<&str>,
+        at: u64,
+        part: Vec<u8>,
+        actor: Actor,
+    ) -> Result<RestoredCluster, NodeError> {
+        let mut turn = self.transition.lock().await;
+        self.receive(at, part).await?;
+        let folder = self.data_dir()?;
+        let place = received_dir(&folder);
+        let refounded = async {
+            let own = self.own_name()?;
+            let name = name.map(datacenter_name).transpose()?;
+            self.finish_pending_archive(&mut turn).await?;
+            let (me, now, addresses) = (self.id(), self.now(), self.addresses());
+            let touch = AuditStamp { by: me, actor: actor.clone(), at_ms: now.wall_ms };
+            let mut replica = Replica::new(
+                DataCenterId::founded(&me, now.wall_ms),
+                self.parts.key.clone(),
+                self.limits.clone(),
+            );
+            let data_folder = folder.clone();
+            let writing = run_blocking(move || {
+                let path = Path::new("that was sent");
+                let backup =
+                    Backup::read(&place).and_then(|backup| backup.require_undamaged(path))?;
+                // This host is a different node and does not need the private keys in the backup.
+                strip_received(&data_folder)?;
+                let name = name.unwrap_or_else(|| backup.roster.datacenter_name.clone());
+                let admission =
+                    Roster::default().admission(&me, &own, &addresses, None, now.wall_ms);
+                let founding = Roster::create_cluster_edit(&name, now.wall_ms);
+                let ClusterRestorePlan { edits, left_out } =
+                    backup.restore_plan(me, own.as_str(), &touch);
+                let first = [(datacenter_path(), founding), (member_path(&me), admission)];
+                let incarnation = crate::replica::new_incarnation();
+                let mut outputs = Outputs::default();
+                let mut write = |edits: &[(DocumentPath, Edit)]| {
+                    let written =
+                        replica.write_all(edits.to_vec(), touch.actor.clone(), incarnation, now)?;
+                    outputs.extend(written.1);
+                    Ok::<_, WriteError>(())
+                };
+                write(&first)?;
+                let refused = write_skipping_rejected(&edits, write)?;
+                Ok::<_, NodeError>((replica, outputs, backup.contents(), left_out, refused))
+            });
+            let (replica, outputs, backup, left_out, refused) = writing.await??;
+            self.become_member(replica, &outputs).await?;
+            Ok::<_, NodeError>((backup, left_out, refused))
+        };
+        let refounded = refounded.await;
+        if refounded.is_err() {
+            forget_received(&folder);
+        }
+        let (backup, mut left_out, refused) = refounded?;
+        let at = rfc3339(self.now().wall_ms).replace(':', "");
+        // The cluster exists now, so failing to keep the backup file is not fatal.
+        let kept = keep_received(&folder, &format!("restored-{at}")).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the restored backup is kept only until the next start");
+            received_dir(&folder)
+        });
+        left_out.extend(refused.iter().map(|(path, error)| {
+            format!("{error}; to read it: peerage settings get {path} --in {}", kept.display())
+        }));
+        let membership = self.membership().ok_or(NodeError::Standalone)?;
+        let (new, old) = (&membership.roster().datacenter_name, &backup.datacenter);
+        let made = backup.made.as_ref().map(|made| format!(" of {made}")).unwrap_or_default();
+        let message = format!("{} created {new} from a backup{made} of {old}", actor.who);
+        self.publish_event("restored", message);
+        Ok(RestoredCluster { membership, backup, left_out, kept })
+    }
+
+    /// Emits a one-time event if this node's identity was restored from a backup while the agent
+    /// was stopped.
+    pub(super) async fn report_identity_restore(&self, image: &RecoveredState) {
+        let Some(message) = image.meta.get(META_RESTORED) else { return };
+        self.publish_event("restored", String::from_utf8_lossy(message).into_owned());
+        let clear_flag = Write::MetaDelete { name: META_RESTORED };
+        if let Err(error) = self.parts.store.commit(vec![clear_flag]).await {
+            tracing::warn!(%error, "the identity restore will be reported again at the next start");
+        }
+    }
+
+    fn data_dir(&self) -> Result<PathBuf, NodeError> {
+        let place = self.parts.key_place.as_ref().ok_or(NodeError::NoKeyPlace)?;
+        Ok(place.folder.clone())
+    }
+}
+
+/// Writes the documents of a backup, and returns the rejected settings with their errors instead of
+/// failing. Concurrent writes on both sides of a partition can push a document over the size limit
+/// of one write, or the settings over their quota.
+fn write_skipping_rejected(
+    edits: &[(DocumentPath, Edit)],
+    mut write: impl FnMut(&[(DocumentPath, Edit)]) -> Result<(), WriteError>,
+) -> Result<Vec<(DocumentPath, WriteError)>, WriteError> {
+    let mut refused = Vec::new();
+    for batch in edits.chunks(DOCUMENTS_PER_BATCH) {
+        if write(batch).is_ok() {
+            continue;
+        }
+        for edit in batch {
+            match write(slice::from_ref(edit)) {
+                Err(error) if !edit.0.is_reserved() => refused.push((edit.0.clone(), error)),
+                written => written?,
+            }
+        }
+    }
+    Ok(refused)
+}
+
+/// Runs slow work on a blocking thread.
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, NodeError> {
+    spawn_blocking(work).await.map_err(|_| WriteFailure::Stopping.into())
+}

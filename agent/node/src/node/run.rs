@@ -1,0 +1,145 @@
+//! Starts a membership, and handles its ending without a local command.
+//!
+//! A node that other members removed archives its data and becomes standalone. A node that is
+//! rejected as a duplicate identity disconnects and keeps its data.
+
+use std::sync::Arc;
+
+use peerage_cluster::roster::MembershipState;
+use peerage_cluster::wire::CloseCode;
+use peerage_crdt::Replica;
+use peerage_host::clock::rfc3339;
+use peerage_host::machine::machine;
+use tokio::sync::mpsc;
+use tracing::{error, warn};
+
+use super::disk::META_DUPLICATE_IDENTITY;
+use super::notice::{DUPLICATE_IDENTITY_HINT, LEFT_HINT, REMOVED_HINT};
+use super::{Node, NodeError, Notice};
+use crate::membership::{Membership, MembershipDeps, MembershipEnd};
+
+impl Node {
+    /// Starts the membership for `replica`, publishes it, and begins to accept peers.
+    pub(super) async fn start(&self, replica: Replica) {
+        let datacenter = replica.datacenter();
+        let starting = Membership::start(MembershipDeps {
+            key: self.parts.key.clone(),
+            boot: self.parts.boot,
+            instance: self.instance,
+            machine: machine(datacenter).map(Vec::from),
+            version: self.parts.version.clone(),
+            addresses: self.parts.addresses.clone(),
+            clock: self.parts.clock,
+            look: self.parts.look,
+            connections: self.parts.connections,
+            network: self.parts.network,
+            replica,
+            disk: Arc::new(self.disk(datacenter)),
+            mesh: self.parts.mesh.clone(),
+            inbound: self.parts.inbound.clone(),
+            changes: self.changes.clone(),
+            happenings: self.events.clone(),
+            notices: self.notices.clone(),
+            ended: self.ended.clone(),
+        });
+        let (membership, opening) = starting.await;
+        self.parts.membership.send_replace(Some(membership.clone()));
+        membership.open(opening);
+    }
+
+    /// Archives the cluster data and becomes standalone after other nodes ended this membership.
+    async fn on_membership_ended(&self, standing: &MembershipState) -> Result<(), NodeError> {
+        let mut turn = self.transition.lock().await;
+        let Some(membership) = self.membership() else { return Ok(()) };
+        let roster = membership.roster();
+        if roster.is_current(&self.id()) {
+            // The report is about an earlier membership, not the current one.
+            return Ok(());
+        }
+        let datacenter = &roster.datacenter_name;
+        let (removed, ending) = match standing {
+            MembershipState::Removed(ending) => (true, ending),
+            MembershipState::Left(ending) => (false, ending),
+            MembershipState::Member => return Ok(()),
+        };
+        let (on, at) = (roster.name_of(&ending.by), rfc3339(ending.at_ms));
+        let notice = if removed {
+            Notice {
+                message: format!(
+                    "this node was removed from {datacenter} by {} on {on} at {at}",
+                    ending.who
+                ),
+                hint: REMOVED_HINT.into(),
+                removed,
+            }
+        } else {
+            Notice {
+                message: format!(
+                    "this node left {datacenter} on {at}, according to the other nodes"
+                ),
+                hint: LEFT_HINT.into(),
+                removed,
+            }
+        };
+        let how = match removed {
+            true => format!("was removed from {datacenter} by {} on {on}", ending.who),
+            false => format!("left {datacenter}: {} on {on}", ending.who),
+        };
+        let past =
+            self.last_membership_record(&membership.replica, membership.datacenter, how).await;
+        membership.stop(false).await;
+        self.parts.mesh.disconnect_all(CloseCode::Leaving, "no longer a member");
+        warn!("{}", notice.message);
+        let reason = if removed { "removed" } else { "left" };
+        self.publish_event(reason, notice.message.clone());
+        self.become_standalone(&mut turn, notice, past, reason).await.map(drop)
+    }
+
+    /// Disconnects from the cluster because its members know another host by this node's key. The
+    /// local data is kept.
+    async fn isolate_duplicate(&self, by: &str, cause: &str) {
+        let _turn = self.transition.lock().await;
+        let Some(membership) = self.membership() else { return };
+        let datacenter = membership.roster().datacenter_name.clone();
+        let notice = Notice {
+            message: format!("{by} of {datacenter} refuses this node: {cause}"),
+            hint: DUPLICATE_IDENTITY_HINT.into(),
+            removed: false,
+        };
+        membership.stop(false).await;
+        // Not `Leaving`, because the other host remains a member under this identity.
+        self.parts.mesh.disconnect_all(CloseCode::Done, "another host has this identity");
+        if let Err(error) =
+            self.parts.store.commit(vec![notice.to_write(META_DUPLICATE_IDENTITY)]).await
+        {
+            error!(%error, "cannot record that this host was refused; it will not be remembered after a \
+                 restart");
+        }
+        self.duplicate_identity.send_replace(Some(notice.clone()));
+        self.parts.membership.send_replace(None);
+        self.show_notices();
+        error!("{}; {}", notice.message, notice.hint);
+        self.publish_event("duplicate", notice.message);
+    }
+}
+
+/// Handles each end of a membership, until the disk fails or the node is dropped.
+pub(super) async fn handle_membership_ends(
+    node: Arc<Node>,
+    mut ends: mpsc::Receiver<MembershipEnd>,
+) {
+    while let Some(end) = ends.recv().await {
+        match end {
+            MembershipEnd::Standing(standing) => {
+                if let Err(error) = node.on_membership_ended(&standing).await {
+                    error!(%error, "this node could not archive its cluster data");
+                }
+            }
+            MembershipEnd::Twin { by, cause } => node.isolate_duplicate(&by, &cause).await,
+            MembershipEnd::Disk(cause) => {
+                let _ = node.parts.broken.send(cause).await;
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Detects duplicate identities: two running hosts with the same key, typically from a cloned disk.
+//!
+//! Each hello carries the agent's boot id. A member that sees a different boot id than it knows
+//! probes the known boot: after a restart that boot is silent, while after a clone it responds. If
+//! both are alive, every member rejects the later one and the earlier continues.
+//!
+//! The later boot believes the refusal only if it includes a statement signed by the earlier one.
+//! Otherwise any member could evict every node that dials it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use peerage_cluster::wire::{BootId, CloseCode, Hello, Refusal, RefusalCode};
+use peerage_mesh::{Mesh, Path};
+use peerage_swim::liveness::State;
+use peerage_types::id::NodeId;
+use serde_bytes::ByteBuf;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::membership::{EventSink, Members};
+
+/// Timeout for probing the known boot.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum number of addresses probed for another boot of a node.
+const PROBED_ADDRESSES_MAX: usize = 4;
+
+/// Timeout for a closed connection to leave the pool.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Another boot of a node's agent that is still alive.
+struct LiveBoot {
+    hello: Hello,
+    start: BootId,
+    /// The address at which it responds.
+    at: SocketAddr,
+    /// The same location as a phrase for messages.
+    place: String,
+    /// Whether it is connected.
+    connected: bool,
+}
+
+/// Detects other hosts with a member's key.
+pub(super) struct DuplicateDetector {
+    pub(super) members: Members,
+    pub(super) mesh: Mesh,
+    pub(super) events: EventSink,
+}
+
+impl DuplicateDetector {
+    /// Checks that the member connecting from `remote` is the only host with its key.
+    ///
+    /// # Errors
+    /// The refusal to send if an earlier boot of the member is still alive.
+    pub(super) async fn check(
+        &self,
+        peer: NodeId,
+        hello: &Hello,
+        remote: SocketAddr,
+    ) -> Result<(), Refusal> {
+        let Some(start) = hello.boot_id().filter(|_| !hello.only_looks) else { return Ok(()) };
+        let Some(known) = self.find_other_boot(peer, hello, start, remote).await else {
+            return Ok(());
+        };
+        let name = self.members.roster().name_of(&peer);
+        let from = self.describe_path(self.mesh.path_of(remote));
+        if start > known.start {
+            let event_text = format!(
+                "a host {from} with the key of {name} was refused: {name} is alive {}, so a disk was \
+                 copied",
+                known.place
+            );
+            warn!("{event_text}");
+            self.events.publish_about(&name, "duplicate", event_text);
+            let message = refusal_message(&name, &known.hello, &known.place, hello);
+            let answer = self.mesh.fetch_hello(peer, known.at, Some(start), PROBE_TIMEOUT).await;
+            let word = answer.and_then(|answer| answer.word);
+            let evidence = word.iter().map(|word| ByteBuf::from(word.encode())).collect();
+            let refusal = Refusal::new(RefusalCode::DuplicateIdentity, message);
+            return Err(Refusal { evidence, ..refusal });
+        }
+        // The hello may be a delayed one from a boot that has ended, so confirm that its sender is
+        // alive.
+        let fresh = self.mesh.fetch_hello(peer, remote, None, PROBE_TIMEOUT).await;
+        if known.connected && fresh.and_then(|fresh| fresh.boot_id()) == Some(start) {
+            let event_text = format!(
+                "hung up on a host {} with the key of {name}: another {from} was started before it, so \
+                 a disk was copied",
+                known.place
+            );
+            warn!("{event_text}");
+            self.events.publish_about(&name, "duplicate", event_text);
+            let message = refusal_message(&name, hello, &from, &known.hello);
+            self.mesh.close(peer, CloseCode::Refused, &message);
+            wait_for_disconnect(&self.mesh, peer, known.start).await;
+        }
+        Ok(())
+    }
+
+    /// Describes where an agent is running as this member, as a phrase for messages. Checks the
+    /// existing connection, then the member's addresses.
+    pub(super) async fn locate(&self, peer: NodeId) -> Option<String> {
+        if let Some(status) = self.mesh.peer(peer)
+            && self.mesh.is_responsive(peer, PROBE_TIMEOUT).await
+        {
+            return Some(self.describe_path(status.path));
+        }
+        let places = self.members.roster().member(&peer)?.all_addresses();
+        let addresses = self.mesh.resolve(&places).await;
+        let look =
+            |at| async move { (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await) };
+        let mut looks: FuturesUnordered<_> =
+            addresses.into_iter().take(PROBED_ADDRESSES_MAX).map(look).collect();
+        while let Some((at, found)) = looks.next().await {
+            if found.is_some() {
+                return Some(self.describe_path(Path::Direct(at)));
+            }
+        }
+        None
+    }
+
+    /// Returns a live boot of the node other than `start`, if there is one.
+    async fn find_other_boot(
+        &self,
+        peer: NodeId,
+        hello: &Hello,
+        start: BootId,
+        remote: SocketAddr,
+    ) -> Option<LiveBoot> {
+        let Some(status) = self.mesh.peer(peer) else {
+            return self.find_unconnected_boot(peer, hello, start, remote).await;
+        };
+        let known = status.hello.boot_id().filter(|known| *known != start)?;
+        if !self.mesh.is_responsive(peer, PROBE_TIMEOUT).await {
+            info!(peer = self.members.roster().name_of(&peer), "its agent restarted");
+            return None;
+        }
+        let hello = Hello::clone(&status.hello);
+        let place = self.describe_path(status.path);
+        Some(LiveBoot { hello, start: known, at: status.remote, place, connected: true })
+    }
+
+    /// Probes for another boot of a node that is not connected, if gossip says that the node is
+    /// alive.
+    async fn find_unconnected_boot(
+        &self,
+        peer: NodeId,
+        hello: &Hello,
+        start: BootId,
+        remote: SocketAddr,
+    ) -> Option<LiveBoot> {
+        let standing = self.members.status(&peer)?;
+        if !matches!(standing.state, State::Alive | State::Suspect) {
+            return None;
+        }
+        let places = self.members.roster().member(&peer)?.all_addresses();
+        let addresses = self.mesh.resolve(&places);
+        // Keep this short: the peer is waiting for the response to its hello.
+        let addresses = timeout(PROBE_TIMEOUT, addresses).await;
+        let addresses = addresses.unwrap_or_else(|_| self.mesh.resolve_cached(&places));
+        let own = self.mesh.resolve_cached(&hello.addresses);
+        let is_this_boot = standing.boot.is_none_or(|boot| boot == hello.boot);
+        let others = addresses_to_probe(&addresses, is_this_boot, &own, remote);
+        let look = |at: SocketAddr| async move {
+            (at, self.mesh.fetch_hello(peer, at, None, PROBE_TIMEOUT).await)
+        };
+        let others = others.into_iter().take(PROBED_ADDRESSES_MAX);
+        let mut looks: FuturesUnordered<_> = others.map(look).collect();
+        while let Some((at, found)) = looks.next().await {
+            let Some(hello) = found else { continue };
+            match hello.boot_id() {
+                Some(other) if other != start => {
+                    let place = self.describe_path(Path::Direct(at));
+                    return Some(LiveBoot { hello, start: other, at, place, connected: false });
+                }
+                // The same boot, on a host with several addresses.
+                _ => {}
+            }
+        }
+        None
+    }
+
+    /// Formats a path as a phrase for messages.
+    fn describe_path(&self, path: Path) -> String {
+        match path {
+            Path::Direct(_) => format!("{path:#}"),
+            Path::Through(between) => {
+                format!("through {}", self.members.roster().name_of(&between))
+            }
+        }
+    }
+}
+
+/// Returns the addresses to probe for another boot: the known ones except `remote`. If the
+/// connecting boot is the one known to be alive, its own addresses are skipped too. The rest must
+/// still be probed: once any member has accepted a clone, gossip spreads the clone's boot, and only
+/// the recorded addresses lead to the original.
+fn addresses_to_probe(
+    known: &[SocketAddr],
+    is_this_boot: bool,
+    own: &[SocketAddr],
+    remote: SocketAddr,
+) -> Vec<SocketAddr> {
+    let is_its_own = |at: &SocketAddr| is_this_boot && own.contains(at);
+    known.iter().copied().filter(|at| *at != remote && !is_its_own(at)).collect()
+}
+
+fn refusal_message(name: &str, first: &Hello, place: &str, later: &Hello) -> String {
+    let machine = match (&first.machine, &later.machine) {
+        (Some(first), Some(later)) if first == later => "on this very machine",
+        (Some(_), Some(_)) => "on another machine",
+        _ => "on another host",
+    };
+    format!("an agent with the same node.key runs {machine}, {place}, and is {name} already")
+}
+
+/// Waits, with a timeout, until the connection to this boot has left the pool.
+async fn wait_for_disconnect(mesh: &Mesh, peer: NodeId, start: BootId) {
+    let gone = async {
+        while mesh.peer(peer).is_some_and(|p| p.hello.boot_id() == Some(start)) {
+            tokio::time::sleep(DISCONNECT_POLL_INTERVAL).await;
+        }
+    };
+    // On timeout the new connection is rejected once and redials.
+    let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, gone).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(n: u8) -> SocketAddr {
+        ([10, 0, 0, n], 4747).into()
+    }
+
+    /// After one member accepts a clone, all know the clone's boot as the live one. They must still
+    /// probe for the original.
+    #[test]
+    fn live_clone_does_not_hide_the_original() {
+        assert_eq!(addresses_to_probe(&[at(3), at(4)], true, &[at(9)], at(9)), [at(3), at(4)]);
+        assert_eq!(addresses_to_probe(&[at(3)], false, &[at(9)], at(9)), [at(3)]);
+    }
+
+    /// One of the node's networks may be unreachable from here, and probing it would delay the
+    /// hello.
+    #[test]
+    fn own_addresses_of_the_known_boot_are_not_probed() {
+        assert_eq!(addresses_to_probe(&[at(3), at(4)], true, &[at(3), at(4)], at(3)), []);
+        // After a restart, gossip still reports the previous boot.
+        assert_eq!(addresses_to_probe(&[at(3), at(4)], false, &[at(3), at(4)], at(3)), [at(4)]);
+    }
+}

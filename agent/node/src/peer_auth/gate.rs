@@ -1,0 +1,186 @@
+//! Authorizes peers in the hello exchange. Accepts members of this cluster, including unknown ones
+//! that prove their membership.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_cluster::roster::MembershipState;
+use peerage_cluster::wire::{DuplicateIdentityProof, Hello, Refusal, RefusalCode};
+use peerage_host::clock::Clock;
+use peerage_mesh::{Gate, Verdict};
+use peerage_types::address::Address;
+use peerage_types::id::{DataCenterId, NodeId};
+use peerage_types::links::canonical;
+use tokio::sync::watch;
+use tracing::{debug, info};
+
+use crate::admission::last_membership::LastMembership;
+use crate::membership::{Membership, MembershipEnd};
+use crate::peer_auth::duplicate_identity::DuplicateDetector;
+use crate::peer_auth::membership_proof::{
+    has_unknown_admission, merge_proof, refuse_ended, refuse_non_member,
+};
+use crate::peer_auth::rejection::RejectionHandler;
+
+/// The agent's [`Gate`], for both standalone and member nodes.
+#[derive(Clone)]
+pub struct NodeGate {
+    /// This node.
+    pub me: NodeId,
+    /// The membership; none while the node is standalone.
+    pub membership: watch::Receiver<Option<Arc<Membership>>>,
+    /// Whether the node is currently creating or joining a cluster.
+    pub entering: watch::Receiver<bool>,
+    /// How this node's last membership ended. `None` once it has rejoined that cluster.
+    pub past: watch::Receiver<Option<Arc<LastMembership>>>,
+    /// The clock.
+    pub clock: Clock,
+    /// Throttles log messages about nodes that reject this one.
+    pub refusals: Arc<KeyedLogThrottle<(NodeId, String)>>,
+}
+
+impl NodeGate {
+    fn membership(&self) -> Option<Arc<Membership>> {
+        self.membership.borrow().clone()
+    }
+
+    /// Returns this node's last membership, if it was in the given cluster.
+    fn last_membership_in(&self, datacenter: DataCenterId) -> Option<Arc<LastMembership>> {
+        self.past.borrow().clone().filter(|past| past.datacenter == datacenter)
+    }
+
+    /// Whether a refusal proves that another host with this node's key started earlier.
+    fn proves_duplicate_identity(&self, refusal: &Refusal) -> bool {
+        let own = self.hello().and_then(|hello| hello.boot_id());
+        let mut words =
+            refusal.evidence.iter().filter_map(|bytes| DuplicateIdentityProof::decode(bytes));
+        refusal.code == RefusalCode::DuplicateIdentity
+            && own.is_some_and(|own| words.any(|word| word.proves_earlier_duplicate(self.me, own)))
+    }
+}
+
+impl Gate for NodeGate {
+    async fn settled(&self) {
+        // An error means that the node has been dropped, so there is nothing to wait for.
+        let _ = self.entering.clone().wait_for(|entering| !entering).await;
+    }
+
+    fn hello(&self) -> Option<Hello> {
+        let membership = self.membership()?;
+        let hello = membership.hello();
+        Some(Hello { wall_ms: self.clock.now().wall_ms, ..hello })
+    }
+
+    async fn judge(&self, peer: NodeId, hello: &Hello, remote: SocketAddr) -> Verdict {
+        let Some(membership) = self.membership() else {
+            let code = RefusalCode::Standalone;
+            let plain = || Refusal::new(code, "this node is in no Data Center");
+            let refusal_with_past =
+                self.last_membership_in(hello.datacenter).map(|past| past.refusal(code));
+            return Verdict::Refuse(refusal_with_past.unwrap_or_else(plain));
+        };
+        if peer == self.me {
+            let message = "this host has the same node.key: one of the two is a copy of the other";
+            return Verdict::Refuse(Refusal::new(RefusalCode::DuplicateIdentity, message));
+        }
+        let detector = || DuplicateDetector {
+            members: membership.members.clone(),
+            mesh: membership.mesh.clone(),
+            events: membership.chronicle.clone(),
+        };
+        let roster = membership.roster();
+        if hello.datacenter != membership.datacenter {
+            let message = format!(
+                "this node belongs to {} ({})",
+                roster.datacenter_name,
+                membership.datacenter.short()
+            );
+            let past = self.last_membership_in(hello.datacenter);
+            let evidence = past.map(|past| past.evidence.clone()).unwrap_or_default();
+            let refusal = Refusal::new(RefusalCode::WrongDataCenter, message);
+            return Verdict::Refuse(Refusal { evidence, ..refusal });
+        }
+        if roster.is_current(&peer) {
+            return accept_if_unique(&detector(), peer, hello, remote).await;
+        }
+        // A node that is unknown here, or has rejoined after leaving, must prove its admission.
+        merge_proof(&membership.replica, &hello.proof).await;
+        let roster = membership.roster();
+        match roster.member(&peer).map(|member| &member.standing) {
+            Some(MembershipState::Member) => {
+                accept_if_unique(&detector(), peer, hello, remote).await
+            }
+            // The peer rejoined through a node whose membership had already ended. Report that,
+            // since the peer already knows about its own earlier leave.
+            Some(MembershipState::Left(_))
+                if has_unknown_admission(&membership.replica, &hello.proof).await =>
+            {
+                let proof = &hello.proof;
+                Verdict::Refuse(refuse_non_member(&membership.replica, &roster, proof).await)
+            }
+            Some(standing) => {
+                membership.calling.call_back(peer);
+                Verdict::Refuse(refuse_ended(&membership.replica, &roster, peer, standing).await)
+            }
+            None => {
+                let proof = &hello.proof;
+                Verdict::Refuse(refuse_non_member(&membership.replica, &roster, proof).await)
+            }
+        }
+    }
+
+    fn is_members(&self, address: IpAddr) -> bool {
+        let Some(membership) = self.membership() else { return false };
+        let roster = membership.roster();
+        let is_here = |at: SocketAddr| canonical(at).ip() == address;
+        roster.current().any(|member| {
+            let mut advertised = member.addresses.iter().filter_map(Address::ip);
+            advertised.any(is_here)
+                || member.seen.iter().copied().any(is_here)
+                || member.addresses.iter().any(|at| at.name().is_some())
+                    && membership.mesh.resolve_cached(&member.addresses).into_iter().any(is_here)
+        })
+    }
+
+    fn refused(&self, peer: NodeId, refusal: Refusal) {
+        let Some(membership) = self.membership() else { return };
+        let (refusals, is_duplicate) =
+            (self.refusals.clone(), self.proves_duplicate_identity(&refusal));
+        tokio::spawn(async move {
+            let name = membership.roster().name_of(&peer);
+            match refusal.code {
+                // The peer has left or is still joining, which is reported as an event anyway.
+                RefusalCode::Standalone => debug!("{name} does not take this node in: {refusal}"),
+                _ => {
+                    if let Some(repeated) = refusals.record((peer, refusal.to_string())) {
+                        info!("{name} does not take this node in: {refusal}{repeated}");
+                    }
+                }
+            }
+            let refused = RejectionHandler {
+                datacenter: membership.datacenter,
+                members: membership.members.clone(),
+                replica: membership.replica.clone(),
+                rejections: membership.objections.clone(),
+            };
+            refused.handle(peer, &refusal).await;
+            if is_duplicate && membership.roster().is_current(&peer) {
+                membership.end(MembershipEnd::Twin { by: name, cause: refusal.message });
+            }
+        });
+    }
+}
+
+/// Accepts a member unless it has a duplicate identity.
+async fn accept_if_unique(
+    detector: &DuplicateDetector,
+    peer: NodeId,
+    hello: &Hello,
+    remote: SocketAddr,
+) -> Verdict {
+    match detector.check(peer, hello, remote).await {
+        Ok(()) => Verdict::Welcome,
+        Err(refusal) => Verdict::Refuse(refusal),
+    }
+}

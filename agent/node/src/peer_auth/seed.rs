@@ -1,0 +1,196 @@
+//! Serves join connections as a seed, and implements the admission transport on the mesh.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_cluster::admission::exchange::{InviteUsageRequest, InviteUsageResponse};
+use peerage_cluster::wire::{CloseCode, RefusalCode, StreamKind};
+use peerage_host::clock::Clock;
+use peerage_mesh::{Bind, ClosedGate, DialError, IncomingJoin, Mesh, Router};
+use peerage_swim::liveness::State;
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+use peerage_types::skew::ClockOff;
+use peerage_types::time::HumanDuration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::admission::{AdmissionTransport, Admitter, Presence, refuse_as_standalone};
+use crate::membership::clock_skew::ClockSkewStatus;
+use crate::membership::{Members, MembershipRejections};
+use crate::node::Node;
+use crate::peer_auth::duplicate_identity::DuplicateDetector;
+
+/// Timeout for probing a member that is to be replaced.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time allowed for a host to return after its leave message, for example for a reboot.
+const RESTART_MAX: Duration = Duration::from_secs(300);
+
+/// Maximum number of distinct (source, reason) pairs logged for rejected joiners. Unauthenticated
+/// peers may use hundreds of addresses.
+const REFUSAL_LOG_KEYS_MAX: usize = 8;
+
+/// Serves joiners for the lifetime of the mesh. Each is dialled back from a new socket created by
+/// `bind`.
+pub async fn serve_joiners(
+    node: Arc<Node>,
+    clock: Clock,
+    bind: Bind,
+    mut joiners: mpsc::Receiver<IncomingJoin>,
+) {
+    let refusals = Arc::new(KeyedLogThrottle::of(REFUSAL_LOG_KEYS_MAX));
+    while let Some(IncomingJoin { connection, peer, remote, at_door: pending_join }) =
+        joiners.recv().await
+    {
+        let (node, bind, refusals) = (node.clone(), bind.clone(), refusals.clone());
+        tokio::spawn(async move {
+            let served = match node.membership() {
+                Some(membership) => {
+                    let (members, mesh) = (membership.members.clone(), membership.mesh.clone());
+                    let transport = MeshAdmissionTransport {
+                        rejections: membership.objections.clone(),
+                        time: membership.time.clone(),
+                        duplicates: DuplicateDetector {
+                            members: members.clone(),
+                            mesh: mesh.clone(),
+                            events: membership.chronicle.clone(),
+                        },
+                        key: node.key().clone(),
+                        members,
+                        mesh,
+                        clock,
+                        bind,
+                    };
+                    let admitter = Admitter {
+                        me: membership.me,
+                        datacenter: membership.datacenter,
+                        replica: membership.replica.clone(),
+                        surroundings: Arc::new(transport),
+                        names: membership.mesh.names().clone(),
+                        pending: membership.pending.clone(),
+                        refusals,
+                        clock,
+                    };
+                    admitter.serve(&connection, peer, pending_join).await
+                }
+                None => refuse_as_standalone(&connection, node.last_membership()).await,
+            };
+            if let Err(error) = served {
+                debug!(%remote, %error, "a joiner was not served to the end");
+            }
+            connection.close(CloseCode::Done.number().into(), b"done");
+        });
+    }
+}
+
+/// The mesh-backed admission transport.
+struct MeshAdmissionTransport {
+    members: Members,
+    rejections: MembershipRejections,
+    time: watch::Receiver<ClockSkewStatus>,
+    mesh: Mesh,
+    duplicates: DuplicateDetector,
+    key: Keypair,
+    clock: Clock,
+    bind: Bind,
+}
+
+impl AdmissionTransport for MeshAdmissionTransport {
+    /// Dials from a new socket. The joiner has already sent packets to this node's usual port, so a
+    /// stateful firewall would let a dial from there through.
+    async fn dial_back(&self, node: NodeId, address: SocketAddr) -> Result<(), String> {
+        let any = match address {
+            SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+            SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+        };
+        let underlay = (self.bind)((any, 0).into()).map_err(|e| e.to_string())?;
+        let nowhere = |_: NodeId| Vec::new();
+        let temporary_mesh = Mesh::start(&self.key, underlay, ClosedGate, nowhere, Router::new());
+        let temporary_mesh = temporary_mesh.map_err(|e| e.to_string())?;
+        let (result_tx, result_rx) = oneshot::channel();
+        // Spawned so that the temporary mesh is shut down even if the caller stops waiting. The
+        // shutdown also takes a round trip that the joiner need not wait for.
+        tokio::spawn(async move {
+            let dialled = temporary_mesh.dial_join(node, &[address.into()]).await;
+            if let Ok(connection) = &dialled {
+                connection.close(CloseCode::Done.number().into(), b"reached");
+            }
+            // The caller may have stopped waiting.
+            let _ = result_tx.send(dialled.map(drop).map_err(|error| error.to_string()));
+            temporary_mesh.shutdown(CloseCode::Done, "done").await;
+        });
+        result_rx.await.unwrap_or_else(|_| Err("the dial-back was cut off".into()))
+    }
+
+    async fn ask_uses(
+        &self,
+        member: NodeId,
+        question: InviteUsageRequest,
+    ) -> Option<InviteUsageResponse> {
+        let question = question.encode();
+        let answer = self.mesh.dial_and_request(member, StreamKind::InviteUses, &question).await;
+        InviteUsageResponse::decode(&answer.ok()?).ok()
+    }
+
+    fn alive(&self) -> BTreeSet<NodeId> {
+        self.members.alive()
+    }
+
+    fn clock_off(&self) -> Option<ClockOff> {
+        self.time.borrow().blocking_offset()
+    }
+
+    async fn lives(&self, member: NodeId) -> Option<String> {
+        self.duplicates.locate(member).await
+    }
+
+    async fn presence(&self, member: NodeId) -> Presence {
+        if !self.rejections.persistent().is_empty() {
+            // The member may be alive among the nodes that reject this node.
+            return Presence::Lately("other nodes do not take in the one that was asked".into());
+        }
+        let standing = self.members.status(&member);
+        let since = standing.as_ref().map(|standing| standing.since).unwrap_or_default();
+        let since = self.clock.now().mono.saturating_sub(since);
+        match standing.map_or(State::Unknown, |standing| standing.state) {
+            State::Alive => return Presence::There("it is alive".into()),
+            State::Suspect => return Presence::There("it was alive a moment ago".into()),
+            State::Unknown => {
+                return Presence::Lately("nothing was heard of it here yet".into());
+            }
+            State::Left if since < RESTART_MAX => {
+                return Presence::Lately(format!(
+                    "its agent was stopped {} ago, and it counts as gone after {}",
+                    HumanDuration(since),
+                    HumanDuration(RESTART_MAX)
+                ));
+            }
+            State::Down | State::Left => {}
+        }
+        // An existing connection may be stale, so require a response.
+        let mesh = &self.mesh;
+        match timeout(PROBE_TIMEOUT, mesh.connect(member)).await {
+            Ok(Ok(())) if mesh.is_responsive(member, PROBE_TIMEOUT).await => {
+                Presence::There("it answers".into())
+            }
+            // The host has the member's key, but is standalone or in another cluster.
+            Ok(Err(DialError::Refused(refusal))) if is_elsewhere(refusal.code) => Presence::Gone,
+            Ok(Err(DialError::Refused(refusal) | DialError::RefusedHere(refusal))) => {
+                Presence::There(format!("it answers: {refusal}"))
+            }
+            Ok(Err(DialError::Unmet { .. })) => {
+                Presence::Lately("it could not be asked yet".into())
+            }
+            _ => Presence::Gone,
+        }
+    }
+}
+
+fn is_elsewhere(code: RefusalCode) -> bool {
+    matches!(code, RefusalCode::Standalone | RefusalCode::WrongDataCenter)
+}

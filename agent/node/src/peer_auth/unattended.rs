@@ -1,0 +1,166 @@
+//! Unattended joining at agent startup: `--join`, `--join-file`, `PEERAGE_JOIN`.
+//!
+//! Provisioning may write the file late, so the agent waits while it is missing, empty, incomplete
+//! or invalid, and waits for new Join Information after a refusal. The current obstacle is shown as
+//! a notice until the node has joined.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_cluster::invitation::JoinInformation;
+use peerage_cluster::roster::NodeName;
+use peerage_host::config::JoinSource;
+use peerage_types::backoff::Backoff;
+use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::text;
+use tokio::io::AsyncReadExt;
+use tracing::info;
+
+use crate::admission::join::JoinError;
+use crate::node::{Node, NodeError};
+
+/// Backoff between join attempts.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// Backoff for polling a file that is not usable yet. Short, because polling is cheap.
+const FILE_POLL: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
+
+/// Maximum number of bytes read from the join file.
+const FILE_BYTES_MAX: u64 = 64 * 1024;
+
+/// What prevents the node from joining. The notice is raised again when the obstacle changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    /// The file cannot be read, usually because it does not exist yet.
+    Unreadable,
+    /// The file is empty.
+    Empty,
+    /// The file's Join Information is invalid or incomplete.
+    NoJoinInformation,
+    /// The join failed temporarily.
+    Transient,
+    /// The Join Information was rejected permanently.
+    Refused,
+}
+
+impl Obstacle {
+    /// Returns the notice to show until the node has joined.
+    fn notice_state(self, message: String, source: &JoinSource) -> NoticeText {
+        let hint = match (self, source) {
+            (Self::Transient, _) => {
+                "it is tried again; `peerage join` says at once what is in the way".to_owned()
+            }
+            (_, JoinSource::File(path)) => format!(
+                "put right what is in the way, or put other Join Information (`peerage invite` on a \
+                 member) into {}: it is read again every few seconds",
+                path.display()
+            ),
+            (_, JoinSource::Token(_)) => {
+                "once what is in the way is put right: `peerage join`, with this Join \
+                 Information or new one (`peerage invite` on a member); it says what to do"
+                    .to_owned()
+            }
+        };
+        NoticeText::new(message, hint).grade(self as u8)
+    }
+}
+
+/// Joins a cluster, retrying as long as that may help. Does nothing if the node is already a member
+/// or was removed, so the Join Information can stay in the configuration.
+pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, replace: bool) {
+    let name = name.as_ref().map(NodeName::as_str);
+    let (mut retries, mut looks) = (0, 0);
+    let mut refused = None;
+    while node.membership().is_none() {
+        if let Some(notice) = node.notice() {
+            info!(notice = notice.message, "not joining by itself");
+            return node.notices().forget(&[NoticeKind::Joins]);
+        }
+        let (obstacle, why) = match load_token(&source).await {
+            Err(unread) => unread,
+            Ok(token) if refused.as_ref() == Some(&token) => {
+                pause(FILE_POLL, &mut looks).await;
+                continue;
+            }
+            Ok(token) => match node.join(&token, None, name, replace).await {
+                Ok(_) | Err(NodeError::AlreadyMember { .. }) => return,
+                Err(failure) if is_transient(&failure) => {
+                    (Obstacle::Transient, failure.to_string())
+                }
+                Err(failure) => {
+                    (refused, retries, looks) = (Some(token), 0, 0);
+                    (Obstacle::Refused, format!("{}{failure}", error_prefix(&source)))
+                }
+            },
+        };
+        let message = match obstacle {
+            Obstacle::Refused => format!("joining was refused: {why}"),
+            _ => format!("not joined yet: {why}"),
+        };
+        let state = obstacle.notice_state(message, &source);
+        match obstacle {
+            Obstacle::Transient => node.notices().record_occurrence(NoticeKind::Joins, state),
+            _ => node.notices().set(NoticeKind::Joins, Some(state)),
+        }
+        match (obstacle, &source) {
+            (Obstacle::Transient, _) => pause(RETRY, &mut retries).await,
+            (_, JoinSource::File(_)) => pause(FILE_POLL, &mut looks).await,
+            // A token in the configuration cannot be replaced while the agent runs.
+            (_, JoinSource::Token(_)) => return,
+        }
+    }
+    // The node has joined by other means in the meantime.
+    node.notices().set(NoticeKind::Joins, None);
+}
+
+/// Sleeps for the backoff of attempt `before`, and increments the counter.
+async fn pause(waits: Backoff, before: &mut u32) {
+    tokio::time::sleep(waits.jittered_wait(*before, rand::random())).await;
+    *before = before.saturating_add(1);
+}
+
+/// Returns the error prefix that names the join file, if any.
+fn error_prefix(source: &JoinSource) -> String {
+    match source {
+        JoinSource::File(path) => format!("the file {}: ", path.display()),
+        JoinSource::Token(_) => String::new(),
+    }
+}
+
+/// Returns the Join Information, or the reason why it is not available yet.
+async fn load_token(source: &JoinSource) -> Result<String, (Obstacle, String)> {
+    let path = match source {
+        JoinSource::Token(token) => return Ok(token.clone()),
+        JoinSource::File(path) => path,
+    };
+    let (obstacle, why) = match read(path).await {
+        Err(why) => (Obstacle::Unreadable, why),
+        Ok(text) if text::join_wrapped_token(&text).is_empty() => {
+            (Obstacle::Empty, "it is empty".to_owned())
+        }
+        Ok(text) => match JoinInformation::parse(&text) {
+            Ok(_) => return Ok(text),
+            Err(error) => (Obstacle::NoJoinInformation, error.to_string()),
+        },
+    };
+    Err((obstacle, format!("{}{why}", error_prefix(source))))
+}
+
+async fn read(path: &Path) -> Result<String, String> {
+    let file = tokio::fs::File::open(path).await.map_err(|error| error.to_string())?;
+    let mut bytes = Vec::new();
+    let read = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await;
+    read.map_err(|error| error.to_string())?;
+    text::decode_text(bytes).map_err(|error| error.to_string())
+}
+
+/// Whether a retry may succeed without any change on this host.
+fn is_transient(error: &NodeError) -> bool {
+    match error {
+        NodeError::Join(JoinError::Refused { refusal, .. }) => refusal.is_transient(),
+        // A host may be given its name while it starts.
+        NodeError::Join(_) | NodeError::Store(_) | NodeError::Nameless(_) => true,
+        _ => false,
+    }
+}

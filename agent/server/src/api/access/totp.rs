@@ -1,0 +1,113 @@
+//! Enables and disables TOTP for users.
+
+use peerage_api::access::{SetTotp, TotpStatus};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::secrets::Sealer;
+use peerage_model::access::{
+    Account, Caller, RECOVERY_CODES, Subject, TotpKey, TotpState, recovery_code,
+};
+use peerage_services::access::SignInError;
+use serde_json::json;
+
+use super::users::{is_own_session, sign_out_update, user_edit};
+use super::write::{AccessTxContext, find_user, write};
+use crate::api::{Agent, ApiResult, Serve};
+
+impl Serve<SetTotp> for Agent {
+    async fn serve(&self, caller: &Caller, mut request: SetTotp) -> ApiResult<TotpStatus> {
+        match request.key.take() {
+            _ if request.off => self.disable_totp(caller, request).await,
+            Some(key) => self.enable_totp(caller, request, &key).await,
+            None => {
+                let policy = self.sign_in.rights().policy();
+                let name = find_user(&policy.access, &request.user)?.name.shown.clone();
+                let key = TotpKey::new(rand::random());
+                let url = key.url(&name, &policy.roster.datacenter_name);
+                let (key, url, recovery) = (Some(key.text()), Some(url), Vec::new());
+                Ok(TotpStatus { name, in_force: false, key, url, recovery })
+            }
+        }
+    }
+}
+
+/// Rejects replacing an active TOTP key from the user's own session, which would need only the
+/// session and the password.
+fn check_can_enable_totp(caller: &Caller, account: &Account) -> ApiResult<()> {
+    if account.codes.is_none() || !is_own_session(caller, account) {
+        return Ok(());
+    }
+    let message = "TOTP is already enabled for your account";
+    Err(ApiError::new(ErrorCode::Refused, message).hint("disable TOTP first"))
+}
+
+impl Agent {
+    /// Activates a TOTP key that the user has added to an authenticator app.
+    async fn enable_totp(
+        &self,
+        caller: &Caller,
+        mut request: SetTotp,
+        key: &str,
+    ) -> ApiResult<TotpStatus> {
+        let wrong = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
+        let key = TotpKey::read(key).ok_or_else(|| {
+            wrong("this is not a valid TOTP key")
+                .hint("send the request without a key first to generate one")
+        })?;
+        let code = request.code.take().unwrap_or_default();
+        let shown = key.verify(&code, self.node.now().wall_ms).ok_or_else(|| {
+            wrong("this is not the code that the app shows now").hint(
+                "type the newest one; if it is refused again, compare the clocks of the device and \
+                 of this host",
+            )
+        })?;
+        let policy = self.sign_in.rights().policy();
+        check_can_enable_totp(caller, find_user(&policy.access, &request.user)?)?;
+        let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
+        let recovery: Vec<String> =
+            (0..RECOVERY_CODES).map(|_| recovery_code(rand::random())).collect();
+        let (given, asking) = (recovery.clone(), caller.clone());
+        let decide = move |sight: &AccessTxContext<'_>, request: SetTotp| {
+            let account = find_user(sight.access, &request.user)?;
+            check_can_enable_totp(&asking, account)?;
+            let path = Subject::User(account.id).path();
+            let mut sealer = Sealer::new(sight.replica, &sight.policy.roster);
+            let (field, text) = (TotpState::key_field(), json!(key.text()));
+            let key = sealer.seal(&path, &field, &text, &mut rand::rng());
+            let mut edit =
+                TotpState::enroll_edit(account.codes.as_ref(), &account.id, key, &shown, &given);
+            // End existing sessions: one that was opened with the password alone may be an
+            // attacker's.
+            edit.set.extend(user_edit(sight, account.id, &sign_out_update()).1.set);
+            Ok(((), [(path, edit)].into_iter().chain(sealer.into_new_epoch()).collect()))
+        };
+        write(self, caller, request, decide).await?;
+        Ok(TotpStatus { name, in_force: true, key: None, url: None, recovery })
+    }
+
+    /// Disables TOTP, so that the user signs in with the password alone.
+    async fn disable_totp(&self, caller: &Caller, mut request: SetTotp) -> ApiResult<TotpStatus> {
+        let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
+        let policy = self.sign_in.rights().policy();
+        let account = find_user(&policy.access, &request.user)?;
+        if account.codes.is_some() && is_own_session(caller, account) {
+            let code = request.code.take().unwrap_or_default();
+            self.sign_in.check_code(account, &code, None).await.map_err(|why| match why {
+                SignInError::Wrong => {
+                    ApiError::new(ErrorCode::Forbidden, "the code is wrong, or was used before")
+                        .hint("wait for the next one, or take a recovery code")
+                }
+                why => ApiError::new(ErrorCode::Busy, why.to_string()),
+            })?;
+        }
+        let decide = |sight: &AccessTxContext<'_>, request: SetTotp| {
+            let account = find_user(sight.access, &request.user)?;
+            let codes = account.codes.as_ref().ok_or_else(|| {
+                let message = format!("TOTP is already disabled for {}", account.name.shown);
+                ApiError::new(ErrorCode::Refused, message)
+            })?;
+            Ok(((), vec![(Subject::User(account.id).path(), codes.disable_edit())]))
+        };
+        write(self, caller, request, decide).await?;
+        Ok(TotpStatus { name, in_force: false, key: None, url: None, recovery: Vec::new() })
+    }
+}

@@ -1,0 +1,168 @@
+//! Writes to the access-control records. Authorization, validation and the write share one
+//! transaction, so this node never assigns a name twice or locks out all administrators.
+
+use std::sync::Arc;
+
+use peerage_api::{ApiError, ErrorCode, Operation, Span};
+use peerage_crdt::Replica;
+use peerage_model::access::{
+    Access, Account, AuditStamp, BadName, Caller, Groups, Policy, Rank, Subject, access_name,
+    same_name,
+};
+use peerage_node::replica::Edits;
+use peerage_types::id::GroupId;
+use peerage_types::time::Hlc;
+
+use crate::api::failure::{require_membership, transaction_error};
+use crate::api::{Agent, ApiResult, authorize_operation};
+
+/// The state that an access-control transaction reads.
+pub(super) struct AccessTxContext<'a> {
+    pub(super) replica: &'a Replica,
+    pub(super) access: &'a Access,
+    pub(super) policy: &'a Policy,
+    pub(super) touch: &'a AuditStamp,
+}
+
+/// Commits the edits that `decide` returns. Returns its result and the policy after the write.
+///
+/// Privileges are checked again inside the transaction, because they, or the names in the request,
+/// may have changed since the request arrived.
+pub(super) async fn write<O: Operation, T: Send + 'static>(
+    agent: &Agent,
+    caller: &Caller,
+    request: O,
+    decide: impl FnOnce(&AccessTxContext<'_>, O) -> ApiResult<(T, Edits)> + Send + 'static,
+) -> ApiResult<(T, Policy)> {
+    let asking = caller.clone();
+    let checked = move |sight: &AccessTxContext<'_>| {
+        authorize_operation(sight.policy, &asking, &request)?;
+        decide(sight, request)
+    };
+    write_unchecked(agent, caller, checked).await
+}
+
+/// Commits the edits that `decide` returns, without checking the caller's privileges.
+pub(super) async fn write_unchecked<T: Send + 'static>(
+    agent: &Agent,
+    caller: &Caller,
+    decide: impl FnOnce(&AccessTxContext<'_>) -> ApiResult<(T, Edits)> + Send + 'static,
+) -> ApiResult<(T, Policy)> {
+    let membership = require_membership(&agent.node)?;
+    let actor = caller.actor();
+    let policy = agent.sign_in.rights().policy();
+    let touch = AuditStamp { by: membership.me, actor: actor.clone(), at_ms: policy.now_ms };
+    // Root can always restore access, so it may lock out all administrators.
+    let may_lock_out = match caller {
+        Caller::Process(process) => policy.host.rank(process) == Rank::Root,
+        _ => false,
+    };
+    let transacted = membership.replica.transact(actor, false, move |replica, views| {
+        let (roster, access) = (views.roster.clone(), views.access.clone());
+        let now = Policy { roster, access: access.clone(), ..policy };
+        let sight = AccessTxContext { replica, access: &access, policy: &now, touch: &touch };
+        let (answer, edits) = decide(&sight)?;
+        if !may_lock_out {
+            let after = access.with_edits(replica, &edits, Hlc::at(now.now_ms));
+            check_no_lockout(&now, &Policy { access: Arc::new(after), ..now.clone() })?;
+        }
+        Ok((answer, edits))
+    });
+    let (answer, _) = transacted.await.map_err(transaction_error)?;
+    Ok((answer, agent.sign_in.rights().policy()))
+}
+
+fn check_no_lockout(now: &Policy, after: &Policy) -> ApiResult<()> {
+    if !now.is_locked_out_by(after) {
+        return Ok(());
+    }
+    let message = "no administrator would be left who can sign in";
+    let hint = "give another user with a password the role Administrator on / first, without an end; \
+                root of a node may do this all the same";
+    Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
+}
+
+pub(super) fn bad_name(error: &BadName) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, error.to_string())
+}
+
+/// Validates a new name and checks that it is not in `taken`.
+pub(super) fn validate_new_name<'a>(
+    text: &str,
+    what: &str,
+    mut taken: impl Iterator<Item = &'a str>,
+) -> ApiResult<String> {
+    let name = access_name(text).map_err(|error| bad_name(&error))?;
+    if taken.any(|other| same_name(other, &name)) {
+        let message = format!("there is a {what} named {name} already");
+        return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"));
+    }
+    Ok(name)
+}
+
+/// Returns the error for an unknown name.
+pub(super) fn not_found(what: &str, name: &str) -> ApiError {
+    let name: String = name.chars().take(80).collect();
+    let message = format!("there is no {what} {name:?}");
+    ApiError::new(ErrorCode::NotFound, message).hint(format!("`peerage {what} list` shows them"))
+}
+
+/// Checks that `text` has at most `chars_max` characters.
+pub(super) fn check_length(what: &str, text: Option<&str>, chars_max: usize) -> ApiResult<()> {
+    match text.map(|text| text.chars().count()) {
+        Some(length) if length > chars_max => {
+            let message = format!("{what} has {length} characters; {chars_max} are the most");
+            Err(ApiError::new(ErrorCode::TooLarge, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Resolves group names to IDs.
+pub(super) fn resolve_groups(access: &Access, names: &[String]) -> ApiResult<Vec<GroupId>> {
+    let group = |name: &String| access.group_named(name).ok_or_else(|| not_found("group", name));
+    names.iter().map(|name| Ok(group(name)?.id)).collect()
+}
+
+/// Resolves group names to IDs, among the groups in `of` only.
+pub(super) fn groups_to_quit(
+    access: &Access,
+    of: &Groups,
+    names: &[String],
+) -> ApiResult<Vec<GroupId>> {
+    let group =
+        |name: &String| access.group_among(of, name).ok_or_else(|| not_found("group", name));
+    names.iter().map(group).collect()
+}
+
+/// Checks that no deny rule depends on this group or role, since removing it would silently lift
+/// the rule.
+pub(super) fn check_no_deny_rules(sight: &AccessTxContext<'_>, subject: Subject) -> ApiResult<()> {
+    let Some(forbid) = sight.access.deny_rules_of(subject).next() else { return Ok(()) };
+    let description = forbid.describe(sight.access, &sight.policy.roster);
+    let id = forbid.id.map(|id| id.short()).unwrap_or_default();
+    let message = format!("a deny rule depends on it and must be removed first: {description}");
+    let hint = format!("if that is meant: `peerage grant remove {id}`");
+    Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
+}
+
+/// Returns the number of dependent records that end with a subject, and the edits that remove it.
+pub(super) fn removal_edits(
+    sight: &AccessTxContext<'_>,
+    subject: Subject,
+) -> ApiResult<(u32, Edits)> {
+    check_no_deny_rules(sight, subject)?;
+    let edits = sight.access.remove_edits(sight.replica, subject, sight.touch);
+    Ok((u32::try_from(edits.len() - 1).unwrap_or(u32::MAX), edits))
+}
+
+/// Returns the Unix time in milliseconds at which `span` expires. A zero span never expires.
+pub(super) fn expiry_ms(span: Span, now_ms: u64) -> Option<u64> {
+    let span_ms = span.duration().as_millis() as u64;
+    (span_ms > 0).then(|| now_ms.saturating_add(span_ms))
+}
+
+/// Looks up the user that a request names.
+pub(super) fn find_user<'a>(access: &'a Access, name: &str) -> ApiResult<&'a Account> {
+    access.account_named(name).ok_or_else(|| not_found("user", name))
+}

@@ -1,0 +1,131 @@
+//! Handlers that report the apply status of a document on each node, and that test notification and
+//! metric targets.
+
+use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget, Tested, Use};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{Document, Path, Replica};
+use peerage_model::access::Caller;
+use peerage_model::approval;
+use peerage_model::settings::TYPE;
+
+use super::failure::{bad_name, require_membership, write_error};
+use super::redaction::HIDDEN;
+use super::settings::no_document;
+use super::{Agent, ApiResult, List, Serve, VisibilityFilter};
+
+impl Serve<ListApplyStatus> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: ListApplyStatus,
+    ) -> ApiResult<List<NodeApplyStatus>> {
+        let path = Path::setting(&request.path).map_err(|error| bad_name(&error))?;
+        let membership = require_membership(&self.node)?;
+        let mut effects = vec![self.local_apply_status(&path).await?];
+        if !matches!(caller, Caller::Forwarded(_)) {
+            let asked = format!("effects/{}", url_encoded(path.as_str(), true));
+            let reported = self.list_from_members(caller, &asked, |_| true).await.into_iter();
+            // A member may report only its own status.
+            let reported =
+                reported.filter(|(from, effect): &(_, NodeApplyStatus)| effect.id == *from);
+            effects.extend(reported.map(|(_, effect)| effect));
+            if effects.iter().all(|effect| effect.stamp.is_none() && effect.uses.is_empty()) {
+                return Err(no_document(&request.path));
+            }
+            let silent = membership.roster();
+            let silent =
+                silent.current().map(|member| (member.name.clone(), member.id.to_string()));
+            let silent = silent.filter(|(_, id)| effects.iter().all(|effect| effect.id != *id));
+            let silent = silent.map(|(name, id)| NodeApplyStatus {
+                name,
+                id,
+                answered: false,
+                stamp: None,
+                uses: Vec::new(),
+            });
+            effects.extend(silent.collect::<Vec<_>>());
+        }
+        effects.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        let sight = self.visibility(caller);
+        let redact = move |replica: &Replica| {
+            let uses = effects.iter_mut().flat_map(|effect| &mut effect.uses);
+            uses.for_each(|one| redact(one, replica, &sight));
+            effects
+        };
+        Ok(List::from_vec(membership.replica.read(redact).await.map_err(write_error)?))
+    }
+}
+
+/// Redacts a consumer whose document the caller may not read, and an error about such a document.
+/// These errors start with the document's path.
+fn redact(one: &mut Use, replica: &Replica, sight: &VisibilityFilter) {
+    let is_hidden = |text: &str| {
+        let is_document = Path::setting(text).is_ok_and(|path| replica.document(&path).is_some());
+        is_document && !sight.can_read(text)
+    };
+    if is_hidden(&one.by) {
+        (one.by, one.at) = (HIDDEN.to_owned(), HIDDEN.to_owned());
+        one.why = one.why.take().map(|_| "a consumer that you may not read lacks it".to_owned());
+    } else if let Some((subject, rest)) = one.why.as_deref().and_then(|why| why.split_once(' '))
+        && is_hidden(subject.trim_end_matches(':'))
+    {
+        one.why = Some(format!("{HIDDEN} {rest}"));
+    }
+}
+
+impl Serve<TestTarget> for Agent {
+    async fn serve(&self, caller: &Caller, TestTarget { path }: TestTarget) -> ApiResult<Tested> {
+        let target = Path::setting(&path).map_err(|error| bad_name(&error))?;
+        let at = target.clone();
+        let look = move |replica: &Replica| {
+            let document = replica.document(&at).filter(|document| document.exists())?;
+            Some(TestTarget::is_target(at.as_str(), document.value(TYPE)))
+        };
+        let fits = require_membership(&self.node)?.replica.read(look).await.map_err(write_error)?;
+        if !fits.ok_or_else(|| no_document(&path))? {
+            return Err(ApiError::new(ErrorCode::BadRequest, format!("{path} is no target"))
+                .hint("name a document below metrics/, or one below notify/ that is no matcher"));
+        }
+        let node = self.node.name();
+        match self.programs.test_target(&target, &caller.actor().who, self.now_ms()).await {
+            Ok(()) => Ok(Tested { path, node }),
+            Err(why) => Err(ApiError::new(
+                ErrorCode::Failed,
+                format!("{node} cannot send to {path}: {why}"),
+            )
+            .hint(format!("check the server, and what `peerage settings get {path}` shows"))),
+        }
+    }
+}
+
+impl Agent {
+    async fn local_apply_status(&self, path: &Path) -> ApiResult<NodeApplyStatus> {
+        let at = path.clone();
+        let look = move |replica: &Replica| {
+            let document = replica.document(&at);
+            let stamp = document.and_then(Document::stamp);
+            (stamp, document.is_some_and(Document::exists), approval::check(replica, &at))
+        };
+        let (stamp, exists, approved) =
+            require_membership(&self.node)?.replica.read(look).await.map_err(write_error)?;
+        let mut uses = self.programs.uses(path, stamp, exists);
+        // Report a missing approval now: consumers would notice it only when they next need the
+        // secret.
+        let why = approved.err().map(|error| error.to_string());
+        let why = why.filter(|why| uses.iter().all(|one| one.why.as_ref() != Some(why)));
+        uses.extend(why.map(|why| Use {
+            by: "secrets".to_owned(),
+            at: "their destination".to_owned(),
+            stamp: None,
+            why: Some(why),
+        }));
+        Ok(NodeApplyStatus {
+            name: self.node.name(),
+            id: self.node.id().to_string(),
+            answered: true,
+            stamp: stamp.map(|stamp| stamp.to_string()),
+            uses,
+        })
+    }
+}

@@ -1,0 +1,323 @@
+//! The audit log of one node, based on the changes that it signed. Lists and reverts those changes.
+
+use peerage_api::Named;
+use peerage_api::audit::{
+    AuditEntry, AuditEntryKind, ListAuditEntries, NodeRevertOutcome, RevertNodeChanges,
+};
+use peerage_cluster::roster::{
+    InviteRecord, Roster, invite_path, is_admission, unadmitted_signers,
+};
+use peerage_crdt::{AuditScope, Edit, Path, Replica, SignedChange, UndoPlan};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::{Access, Caller, Resource, Subject, Verb};
+use peerage_model::approval;
+use peerage_node::replica::{Edits, Views};
+use peerage_types::id::{InviteId, NodeId};
+
+use super::commit::{local_outcome, transact_all};
+use super::failure::{bad_name, require_membership, resolve_error, write_error};
+use super::redaction::RevertReport;
+use super::settings::written_change;
+use super::write_options::WriteOptions;
+use super::{
+    Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, agent::run_to_completion, authorize,
+    invites, secrets,
+};
+
+/// Maximum number of invitations revoked per commit.
+const INVITES_MAX: usize = 1024;
+
+pub(super) fn parse_path_filter(path: Option<&String>) -> ApiResult<Option<Path>> {
+    let path = path.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
+    path.map_err(|e| bad_name(&e))
+}
+
+impl Serve<ListAuditEntries> for Agent {
+    async fn serve(&self, _: &Caller, request: ListAuditEntries) -> ApiResult<List<AuditEntry>> {
+        let membership = require_membership(&self.node)?;
+        let views = membership.replica.views().borrow().clone();
+        let id = views.roster.resolve(&request.node).map_err(|e| resolve_error(&e))?.id;
+        let below = parse_path_filter(request.path.as_ref())?;
+        let now_ms = self.now_ms();
+        let since_ms = request.since.ms(now_ms);
+        let look = membership.replica.read(move |replica| {
+            let log = AuditScope::of(replica, id, since_ms, now_ms)
+                .with_signers(unadmitted_signers(replica));
+            let is_meant = |change: &&SignedChange| {
+                below.as_ref().is_none_or(|below| change.path.is_at_or_below(below))
+            };
+            let is_in_force = |change: &SignedChange| {
+                replica.document(&change.path).is_some_and(|document| document.is_in_force(change))
+            };
+            let changes = log.changes(replica).filter(is_meant);
+            let look = changes.map(|change| (change.clone(), is_in_force(change)));
+            look.collect::<Vec<(SignedChange, bool)>>()
+        });
+        let mut look = look.await.map_err(write_error)?;
+        look.sort_by_key(|(change, _)| std::cmp::Reverse((change.at, change.dot)));
+        let held_bytes = size_of_val(&*look);
+        let entry = move |(change, current): (SignedChange, bool)| {
+            let is_setting = !change.path.is_reserved();
+            let summary =
+                if is_setting { None } else { Some(summarize_change(&change, &views, now_ms)?) };
+            let roster = views.roster.clone();
+            Some(Lazy::new(change.size_bytes(), move || {
+                audit_entry(id, &change, current, summary, &roster)
+            }))
+        };
+        Ok(List::new(held_bytes, look.into_iter().filter_map(entry)))
+    }
+}
+
+/// A description of a change to a reserved record (membership or access control).
+struct ChangeSummary {
+    kind: AuditEntryKind,
+    message: String,
+    command: Option<String>,
+}
+
+fn audit_entry(
+    node: NodeId,
+    change: &SignedChange,
+    current: bool,
+    summary: Option<ChangeSummary>,
+    roster: &Roster,
+) -> AuditEntry {
+    let entry = AuditEntry {
+        at: rfc3339(change.at.wall_ms()),
+        actor: match change.dot.writer.node {
+            signer if signer == node => change.actor.who.clone(),
+            signer => format!("made-up key {}", signer.short()),
+        },
+        stamp: change.stamp().to_string(),
+        current,
+        ..AuditEntry::default()
+    };
+    match summary {
+        Some(ChangeSummary { kind, message, command }) => {
+            AuditEntry { kind, message, command, ..entry }
+        }
+        None => AuditEntry {
+            kind: AuditEntryKind::Settings,
+            path: change.path.to_string(),
+            change: written_change(change, roster),
+            ..entry
+        },
+    }
+}
+
+/// Describes a change to a reserved record. Returns `None` for routine changes, such as a new node
+/// address.
+fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option<ChangeSummary> {
+    let Views { roster, access, .. } = views;
+    let by = change.dot.writer.node;
+    let sets = |name: &str| change.set.contains_key(name);
+    let of_members =
+        |message, command| Some(ChangeSummary { kind: AuditEntryKind::Members, message, command });
+    if let Some(id) = record_id::<NodeId>(change, "@member/") {
+        let name = roster.name_of(&id);
+        let is_there = id != by && roster.is_current(&id);
+        return if sets("removed") {
+            of_members(format!("removed {name}: it must join again to return"), None)
+        } else if is_admission(change) && id != by {
+            let removing = is_there.then(|| format!("peerage remove {name}"));
+            of_members(format!("admitted {name}"), removing)
+        } else if sets("accepted") {
+            of_members(format!("accepted {name}"), None)
+        } else if sets("name") && id != by {
+            let renaming = is_there.then(|| format!("peerage rename {name} NEW"));
+            of_members(format!("gave {name} that name"), renaming)
+        } else {
+            None
+        };
+    }
+    if let Some(id) = record_id::<InviteId>(change, "@invite/") {
+        let short = id.short();
+        return if sets("revoked") {
+            of_members(format!("revoked the invitation {short}"), None)
+        } else if roster.invite(&id).and_then(InviteRecord::issuer) != Some(by) {
+            // The node only recorded another node's invitation, which it had used to admit a
+            // member.
+            None
+        } else {
+            let revoking = invites::is_open(roster, &id, now_ms);
+            let revoking = revoking.then(|| format!("peerage invite revoke {short}"));
+            of_members(format!("made the invitation {short}"), revoking)
+        };
+    }
+    match access.describe_change(change, roster) {
+        Some(message) => Some(ChangeSummary {
+            kind: AuditEntryKind::Access,
+            message,
+            command: undo_command(change, access),
+        }),
+        None if sets("name") && !Access::is_access_path(&change.path) => {
+            of_members("named the Data Center".to_owned(), None)
+        }
+        None => None,
+    }
+}
+
+/// Parses the ID from a change's path, if the path starts with `kind`.
+fn record_id<I: std::str::FromStr>(change: &SignedChange, kind: &str) -> Option<I> {
+    change.path.as_str().strip_prefix(kind)?.parse().ok()
+}
+
+/// Returns the CLI command that undoes an access-control change.
+fn undo_command(change: &SignedChange, access: &Access) -> Option<String> {
+    let is_new = ["added", "grant", "token"].iter().any(|name| change.set.contains_key(*name));
+    match Subject::at(&change.path)? {
+        Subject::User(id) => {
+            let name = &access.account(&id)?.name.shown;
+            let resets = change.set.contains_key("password");
+            match (is_new, resets) {
+                (true, _) => Some(format!("peerage user remove {name}")),
+                (false, true) => Some(format!("peerage user passwd {name}")),
+                (false, false) => None,
+            }
+        }
+        Subject::Group(id) => {
+            let group = access.groups().find(|group| group.id == id && is_new)?;
+            Some(format!("peerage group remove {}", group.name.shown))
+        }
+        Subject::Role(id) => {
+            let role = access.custom_roles().find(|role| role.id == id && is_new)?;
+            Some(format!("peerage role remove {}", role.name.shown))
+        }
+        Subject::Grant(id) => {
+            access.grant_named(&id.to_string())?;
+            Some(format!("peerage grant remove {}", id.short()))
+        }
+        Subject::Token(id) => {
+            Some(format!("peerage token revoke {}", access.token(&id)?.name.shown))
+        }
+        Subject::Ended => None,
+    }
+}
+
+impl Serve<RevertNodeChanges> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: RevertNodeChanges,
+    ) -> ApiResult<NodeRevertOutcome> {
+        let (agent, caller) = (self.clone(), caller.clone());
+        run_to_completion(async move { revert_node_changes(&agent, &caller, request).await }).await
+    }
+}
+
+async fn revert_node_changes(
+    agent: &Agent,
+    caller: &Caller,
+    request: RevertNodeChanges,
+) -> ApiResult<NodeRevertOutcome> {
+    let RevertNodeChanges { node, since, path, dry_run, wait, timeout } = request;
+    let membership = require_membership(&agent.node)?;
+    let roster = membership.roster();
+    let member = roster.resolve(&node).map_err(|e| resolve_error(&e))?;
+    let (id, name) = (member.id, member.name.clone());
+    let sight = agent.visibility(caller);
+    let now_ms = agent.now_ms();
+    let (since_ms, below) = (since.ms(now_ms), parse_path_filter(path.as_ref())?);
+    let back = NodeRevert { id, since_ms, now_ms, below };
+    let (look, viewer) = (back.clone(), sight.clone());
+    let look = membership.replica.read(move |replica| look.preview(replica, &viewer)).await;
+    let (RevertReport { documents, lost }, invites, members) = look.map_err(write_error)??;
+    let mut taken = NodeRevertOutcome {
+        node: Named { name, id: id.to_string() },
+        documents,
+        lost,
+        invites: invites.iter().map(InviteId::short).collect(),
+        members: members.iter().map(|id| roster.name_of(id)).collect(),
+        commits: 0,
+        dry_run,
+        wait: local_outcome(&roster, wait),
+    };
+    if dry_run {
+        return Ok(taken);
+    }
+    let decide = || {
+        let back = back.clone();
+        move |replica: &Replica, _: &Views, sight: &VisibilityFilter| back.edits(replica, sight)
+    };
+    if let Some((commits, reached)) =
+        transact_all(&agent.node, &sight, wait, timeout, decide).await?
+    {
+        (taken.commits, taken.wait) = (commits, reached);
+    }
+    Ok(taken)
+}
+
+/// Selects the changes of one node to revert.
+#[derive(Clone)]
+struct NodeRevert {
+    id: NodeId,
+    since_ms: u64,
+    now_ms: u64,
+    below: Option<Path>,
+}
+
+type RevertPreview = (RevertReport, Vec<InviteId>, Vec<NodeId>);
+
+impl NodeRevert {
+    fn audit_log(&self, replica: &Replica) -> AuditScope {
+        AuditScope::of(replica, self.id, self.since_ms, self.now_ms)
+            .with_signers(unadmitted_signers(replica))
+    }
+
+    /// Previews the revert: what would change, what cannot be restored, and the node's open
+    /// invitations and admitted members.
+    fn preview(&self, replica: &Replica, sight: &VisibilityFilter) -> ApiResult<RevertPreview> {
+        let log = self.audit_log(replica);
+        let (mut report, mut edits) = (RevertReport::default(), Edits::new());
+        for (path, UndoPlan { set, unset, lost }) in log.undo_plans(replica, self.below.as_ref()) {
+            sight.admit_indirect_write(path)?;
+            report.add(path, set.keys(), unset.iter(), lost.iter(), sight);
+            edits.push((path.clone(), Edit { set, unset, ..Edit::default() }));
+        }
+        secrets::check_revert(replica, edits, WriteOptions::revert(sight))?;
+        let roster = &sight.policy.roster;
+        let admitted = log.changes(replica).filter(|change| is_admission(change));
+        let admitted = admitted.filter_map(|change| record_id::<NodeId>(change, "@member/"));
+        let mut members: Vec<_> =
+            admitted.filter(|id| *id != self.id && roster.is_current(id)).collect();
+        members.sort_unstable();
+        members.dedup();
+        Ok((report, self.open_invites(&log, replica, sight), members))
+    }
+
+    /// Returns the invitations that the node issued and that are still valid.
+    fn open_invites(
+        &self,
+        log: &AuditScope,
+        replica: &Replica,
+        sight: &VisibilityFilter,
+    ) -> Vec<InviteId> {
+        let roster = &sight.policy.roster;
+        if self.below.is_some()
+            || authorize(&sight.policy, &sight.caller, Verb::INVITE.on(Resource::Root)).is_err()
+        {
+            return Vec::new();
+        }
+        let made = log.changes(replica).filter(|change| change.set.contains_key("terms"));
+        let made = made.filter_map(|change| record_id::<InviteId>(change, "@invite/"));
+        let is_its = |id: &InviteId| {
+            let issuer = roster.invite(id).and_then(InviteRecord::issuer);
+            issuer == Some(self.id) && invites::is_open(roster, id, self.now_ms)
+        };
+        made.filter(is_its).take(INVITES_MAX).collect()
+    }
+
+    /// Returns the edits of the next commit.
+    fn edits(&self, replica: &Replica, sight: &VisibilityFilter) -> ApiResult<Edits> {
+        let log = self.audit_log(replica);
+        let revoking = |id| (invite_path(&id), Roster::revoke_edit());
+        let invites = self.open_invites(&log, replica, sight);
+        let mut edits: Edits = invites.into_iter().map(revoking).collect();
+        let mut settings = log.undo_edits(replica, self.below.as_ref(), edits.len());
+        approval::fit_commit(&mut settings, edits.len());
+        settings.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
+        edits.extend(secrets::protect(replica, settings, WriteOptions::revert(sight))?);
+        Ok(edits)
+    }
+}

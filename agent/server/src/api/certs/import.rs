@@ -1,0 +1,70 @@
+//! Imports a certificate that another program ordered. The setting and the record are written in
+//! one commit, so that no node orders a certificate in between.
+
+use peerage_api::certs::{Cert, ImportCert};
+use peerage_host::clock::rfc3339;
+use peerage_model::access::Caller;
+use peerage_model::certs::{Entry, Key, Shape, Slot, Source};
+use peerage_services::certs::KeyAndChain;
+use peerage_services::certs::x509::Chain;
+use serde_json::json;
+
+use super::documents::{bad_request, failed, refused};
+use super::draft::{Draft, Purpose};
+use crate::api::failure::{require_membership, write_error};
+use crate::api::{Agent, ApiResult, Serve};
+
+impl Serve<ImportCert> for Agent {
+    async fn serve(&self, caller: &Caller, request: ImportCert) -> ApiResult<Cert> {
+        let ImportCert { name, mut fields, chain, key } = request;
+        let (office, membership) = (self.cert_context()?, require_membership(&self.node)?);
+        let Chain { leaf, key_type, pem } = Chain::checked(&chain, &key).map_err(bad_request)?;
+        let fleet = office.fleet();
+        if leaf.until_ms <= fleet.now_ms {
+            return Err(refused(format!("the certificate expired at {}", rfc3339(leaf.until_ms)))
+                .hint("`peerage cert add` orders a new one"));
+        }
+        if !fleet.catalog.specs.contains_key(name.as_str()) {
+            let of_type = if fields.contains_key("account") { "acme" } else { "manual" };
+            let is_own = fields.get("shape").is_none_or(|shape| shape != "shared");
+            let usual = [
+                ("type", json!(of_type)),
+                ("names", json!(leaf.names)),
+                ("key-type", json!(key_type)),
+            ];
+            for (field, value) in
+                usual.into_iter().chain(is_own.then(|| ("nodes", json!([fleet.me]))))
+            {
+                fields.entry(field.to_owned()).or_insert(value);
+            }
+        }
+        let drafted = membership.replica.read(move |replica| {
+            (Draft::new(replica, &fleet, &name, (fields, &[]), Purpose::Write), fleet, name)
+        });
+        let (draft, fleet, name) = drafted.await.map_err(write_error)?;
+        let (before, policy) = (fleet.catalog.spec(&name).ok(), self.sign_in.rights().policy());
+        let Draft { edit, spec } = draft?.authorize(before, &policy, caller)?;
+        let slot = Slot { name, node: (spec.shape != Shape::Shared).then_some(fleet.me) };
+        let case = fleet.case_with(&slot, &spec).filter(|case| case.nodes.contains(&fleet.me));
+        let case = case.ok_or_else(|| {
+            refused(format!("the certificate {} is not for this node", slot.name))
+                .hint("import it on one of its nodes, or under another name")
+        })?;
+        if let Some(missing) = case.names.iter().flatten().find(|name| !leaf.names.contains(name)) {
+            return Err(refused(format!(
+                "{} must be valid for {missing}, and this one is not",
+                slot.name
+            ))
+            .hint("give its names as names=, or import it under another name"));
+        }
+        let what = format!("was imported by {}: serial {}", caller.actor().who, leaf.serial);
+        let (key, material) =
+            office.vault.store(&case, KeyAndChain { key, chain: pem }).await.map_err(failed)?;
+        let issued =
+            case.issued_entry(leaf, Key { kind: None, ..key }, Source::Imported, fleet.now_ms);
+        let edits = vec![edit, slot.edit([Entry::Issued(issued.into(), material)])];
+        self.store(caller, |_, _| Ok(edits)).await?;
+        office.emit_event(&slot.name, &what);
+        self.cert_to_api(&slot.name).await
+    }
+}

@@ -1,0 +1,67 @@
+//! Change notifications, so that open web UI pages know when to reload.
+
+use std::sync::Arc;
+
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_node::replica::Progress;
+use tokio::sync::watch;
+
+use super::Agent;
+
+/// Waits for changes to the node's settings, membership, events or guests.
+pub struct ChangeWatcher {
+    node: Arc<Node>,
+    events: watch::Receiver<u64>,
+    guests: watch::Receiver<u64>,
+    memberships: watch::Receiver<Option<Arc<Membership>>>,
+    /// Progress of this node's stored replica. `None` if the node is not in a cluster.
+    progress: Option<watch::Receiver<Progress>>,
+}
+
+impl Agent {
+    /// Subscribes to future changes.
+    pub fn watch_changes(&self) -> ChangeWatcher {
+        ChangeWatcher::new(self.node.clone(), self.guests.changes())
+    }
+
+    /// Returns a revision string that changes whenever settings, membership, member states,
+    /// permissions or guests do. Continuous measurements such as load do not affect it.
+    pub fn revision(&self) -> String {
+        let held = self.node.membership().map(|m| m.replica.progress().borrow().digest.clone());
+        let held = held.as_deref().unwrap_or("-");
+        let guests = *self.guests.changes().borrow();
+        format!("{}-{}-{guests}-{held}", self.node.boot(), self.node.events().count())
+    }
+}
+
+impl ChangeWatcher {
+    fn new(node: Arc<Node>, guests: watch::Receiver<u64>) -> Self {
+        let (events, mut memberships) = (node.events().watch_count(), node.watch_membership());
+        let held = memberships.borrow_and_update().as_ref().map(|m| m.replica.progress());
+        Self { node, events, guests, memberships, progress: held }
+    }
+
+    /// Waits for the next change.
+    pub async fn next(&mut self) {
+        let held = async {
+            match &mut self.progress {
+                Some(held) => held.changed().await.is_ok(),
+                None => std::future::pending().await,
+            }
+        };
+        let goes_on = tokio::select! {
+            changed = self.events.changed() => changed.is_ok(),
+            changed = self.guests.changed() => changed.is_ok(),
+            turned = self.memberships.changed() => {
+                let _ = turned;
+                false
+            }
+            goes_on = held => goes_on,
+        };
+        if !goes_on {
+            // The node has joined or left a cluster, so subscribe again.
+            *self = Self::new(self.node.clone(), self.guests.clone());
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Confirmed commits: a trial change is rolled back unless it is confirmed in time.
+
+use std::collections::BTreeSet;
+
+use peerage_api::commit_confirm::ConfirmTrial;
+use peerage_api::settings::{Fields, WriteOutcome, WrittenChange};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_crdt::{self as replica, Field, Path, Replica, SignedChange};
+use peerage_model::access::Caller;
+use peerage_node::node::Node;
+use peerage_node::replica::Views;
+
+use super::commit::{outcome_of_one, transact};
+use super::failure::bad_name;
+use super::write_options::WriteOptions;
+use super::{Agent, ApiResult, Serve, VisibilityFilter, secrets};
+
+impl Serve<ConfirmTrial> for Agent {
+    async fn serve(&self, caller: &Caller, request: ConfirmTrial) -> ApiResult<WriteOutcome> {
+        confirm(&self.node, &self.visibility(caller), request).await
+    }
+}
+
+async fn confirm(
+    node: &Node,
+    sight: &VisibilityFilter,
+    request: ConfirmTrial,
+) -> ApiResult<WriteOutcome> {
+    let ConfirmTrial { path: named, if_match, wait, timeout } = request;
+    let path = Path::setting(&named).map_err(|e| bad_name(&e))?;
+    let decide = move |replica: &Replica, _: &Views, sight: &VisibilityFilter| {
+        let fields =
+            replica.document(&path).map(replica::Document::confirmation_values).unwrap_or_default();
+        if fields.is_empty() {
+            let message = format!("nothing is tried in {named} now");
+            return Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint(format!("`peerage settings history {named}` shows trials that are over")));
+        }
+        // The values were validated when the trial started.
+        let mut edit = replica::Edit { if_tag: if_match, ..replica::Edit::default() };
+        for (field, value) in fields {
+            match value {
+                Some(value) => drop(edit.set.insert(field, value)),
+                None => drop(edit.unset.insert(field)),
+            }
+        }
+        secrets::protect(replica, vec![(path, edit)], WriteOptions::new(sight))
+    };
+    outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
+}
+
+/// Returns the current values of the fields that a trial touched. The trial may have expired or
+/// been overwritten since.
+pub(super) fn current_trial_fields(change: &SignedChange, now: Option<&Fields>) -> WrittenChange {
+    let touched: BTreeSet<String> = change.touched_fields().map(Field::to_string).collect();
+    let now = now.into_iter().flatten().filter(|(field, _)| touched.contains(*field));
+    let set: Fields = now.map(|(field, value)| (field.clone(), value.clone())).collect();
+    let unset = touched.into_iter().filter(|field| !set.contains_key(field)).collect();
+    WrittenChange { set, unset, removed: false }
+}

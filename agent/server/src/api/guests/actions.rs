@@ -1,0 +1,197 @@
+//! Handlers for guest power actions and for tags.
+
+use std::time::Duration;
+
+use peerage_api::guests::{PowerGuest, Powered, TagGuest, TagNode, Tagged};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode, Span, Wait};
+use peerage_crdt::Replica;
+use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::guests::{DEADLINE_MAX, GuestKey, TagRules};
+use peerage_node::replica::Views;
+use peerage_services::guests::PowerRequest;
+use peerage_types::id::NodeId;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::api::calls::Target;
+use crate::api::{Agent, ApiResult, FeedEvent, Serve, commit};
+
+/// Maximum length of an operation ID, in bytes.
+const ID_BYTES_MAX: usize = 64;
+
+/// Number of retries of an action whose response was lost. `RETRY_DELAY` is the delay between
+/// them.
+const RETRIES: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+impl Serve<PowerGuest> for Agent {
+    async fn serve(&self, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
+        let timeout = validate_timeout(request.timeout)?;
+        let operation = request.operation.clone().unwrap_or_else(PowerRequest::new_id);
+        if !(1..=ID_BYTES_MAX).contains(&operation.len())
+            || !operation.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+        {
+            let message = format!(
+                "the id of an operation has 1 to {ID_BYTES_MAX} letters, digits and hyphens"
+            );
+            return Err(ApiError::new(ErrorCode::BadRequest, message));
+        }
+        let (guest, action) =
+            (GuestKey { engine: request.engine, key: request.key }, request.action);
+        let power_request =
+            PowerRequest { guest, action, timeout, operation, by: self.caller_label(caller) };
+        match self.resolve_target(&request.node)? {
+            Target::Here => self.guests.power.perform(power_request).await,
+            Target::There(node) => {
+                let powered = self
+                    .forward_power_action(
+                        caller,
+                        (node.id, &node.name),
+                        power_request,
+                        request.timeout,
+                    )
+                    .await?;
+                self.guests.refresh(node.id);
+                Ok(powered)
+            }
+        }
+    }
+}
+
+impl Serve<TagNode> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        TagNode { node, add, remove }: TagNode,
+    ) -> ApiResult<Tagged> {
+        let id = self.resolve_node_id(&node)?;
+        self.update_tags(caller, id, None, add, remove).await?;
+        Ok(Tagged { name: self.name_of(&id), tags: self.marks().tags_of_node(&id).to_vec() })
+    }
+}
+
+impl Serve<TagGuest> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        TagGuest { node, engine, key, add, remove }: TagGuest,
+    ) -> ApiResult<Tagged> {
+        let (id, guest) = (self.resolve_node_id(&node)?, GuestKey { engine, key });
+        // Tags can still be removed from a guest that no longer exists.
+        let seen = self.guests.fetch(&[id]).await.remove(&id);
+        let listed = seen.as_ref().and_then(|seen| seen.inventory.guest(&guest));
+        if let Some(tag) =
+            remove.iter().find(|tag| listed.is_some_and(|listed| listed.tags.contains(tag)))
+        {
+            let message = format!("{engine} gives the tag {tag} to this guest");
+            return Err(ApiError::new(ErrorCode::Refused, message).hint("take it away there"));
+        }
+        if !add.is_empty() && listed.is_none() {
+            let message = format!("no guest {guest} is known on {node}");
+            return Err(
+                ApiError::new(ErrorCode::NotFound, message).hint("`peerage guests` lists them")
+            );
+        }
+        self.update_tags(caller, id, Some(guest.clone()), add, remove).await?;
+        let tags = self.marks().tags_of_guest(&id, engine, &guest.key).to_vec();
+        Ok(Tagged { name: format!("{}/{guest}", self.name_of(&id)), tags })
+    }
+}
+
+impl Agent {
+    pub(super) fn name_of(&self, node: &NodeId) -> String {
+        self.sign_in.rights().policy().roster.name_of(node)
+    }
+
+    /// Returns the caller's name, including the forwarding member if there is one.
+    pub(super) fn caller_label(&self, caller: &Caller) -> String {
+        match caller {
+            Caller::Forwarded(forwarded) => {
+                format!("{} via {}", forwarded.asker, self.name_of(&forwarded.by))
+            }
+            _ => caller.actor().who,
+        }
+    }
+
+    /// Forwards a power action to another node, which authorizes it against its own copy of the
+    /// policy.
+    async fn forward_power_action(
+        &self,
+        caller: &Caller,
+        (node, name): (NodeId, &str),
+        power_request: PowerRequest,
+        timeout: Option<Span>,
+    ) -> ApiResult<Powered> {
+        let PowerRequest { guest, action, operation, by, .. } = power_request;
+        let path =
+            format!("guests/{node}/{}/{}/power", guest.engine, url_encoded(&guest.key, false));
+        let body = json!({"action": action, "timeout": timeout, "operation": operation});
+        let there = self.call_by_id(caller, node).await?;
+        let data = json!({"id": node, "engine": guest.engine, "key": guest.key, "operation": operation, "step": "sent"});
+        let sent = FeedEvent::local(
+            "guest-power",
+            name,
+            format!("{name}/{guest}: {by} asks to {action} it; sent to {name}"),
+        );
+        self.node.events().publish(FeedEvent { data, ..sent }, self.now_ms());
+        let mut answer = there.post(&path, &body).await;
+        for _ in 0..RETRIES {
+            if !answer.as_ref().is_err_and(|error| error.code == ErrorCode::NodeUnreachable) {
+                return answer;
+            }
+            sleep(RETRY_DELAY).await;
+            if let Ok(there) = self.call_by_id(caller, node).await {
+                answer = there.post(&path, &body).await;
+            }
+        }
+        answer.map_err(|error| match error.code {
+            ErrorCode::NodeUnreachable => error.hint(format!(
+                "whether it was done is not known; asked again with `--operation {operation}`, it is done at most once"
+            )),
+            _ => error,
+        })
+    }
+
+    async fn update_tags(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+        guest: Option<GuestKey>,
+        add: Vec<String>,
+        remove: Vec<String>,
+    ) -> ApiResult<()> {
+        let rules_all = Verb::modify(Area::DataCenter).on(Resource::Root);
+        let rules_all = decide(&self.sign_in.rights().policy(), caller, rules_all).allows();
+        let decision = move |replica: &Replica, views: &Views, _: &_| {
+            let edit = views.marks.tag_edit(&node, guest.as_ref(), (&add, &remove));
+            let edit = edit.map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+            let rules = TagRules::of(replica, &views.marks);
+            if let Some(tag) =
+                add.iter().chain(&remove).find(|tag| !rules_all && rules.is_reserved(tag))
+            {
+                let message = format!("the tag {tag} is given and taken only with dc.modify on /");
+                return Err(ApiError::new(ErrorCode::Forbidden, message).hint(
+                    "`registered-tags` and `user-tag-access` of the setting `options` say so",
+                ));
+            }
+            Ok(edit.into_iter().collect())
+        };
+        commit::transact(&self.node, &self.visibility(caller), Wait::Local, None, decision)
+            .await
+            .map(drop)
+    }
+}
+
+/// Validates the timeout of a guest action.
+pub(super) fn validate_timeout(timeout: Option<Span>) -> ApiResult<Option<Duration>> {
+    match timeout.map(Span::duration) {
+        Some(timeout) if timeout < Duration::from_secs(1) || timeout > DEADLINE_MAX => {
+            Err(ApiError::new(
+                ErrorCode::BadRequest,
+                "the timeout for a guest must be between 1s and 1h",
+            ))
+        }
+        timeout => Ok(timeout),
+    }
+}

@@ -1,0 +1,217 @@
+//! Read-only handlers for guests: list, tree, detail, watch and lookup by address.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use peerage_api::events::StreamEntry;
+use peerage_api::guests::{
+    Branch, GetGuest, GetTree, Guest, GuestChange, GuestDetail, Holder, ListGuests, Sample,
+    WatchGuests, WhoHas,
+};
+use peerage_api::target::Target;
+use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_model::access::Caller;
+use peerage_model::guests::{Action, GuestKey, PowerRequirement, mac};
+use peerage_types::id::NodeId;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::api::calls::Target as Where;
+use crate::api::{
+    Agent, ApiResult, ItemStream, Lazy, List, Serve, StreamLimits, StreamStep, members,
+};
+
+/// Estimated size of one guest in a response, in bytes.
+const GUEST_BYTES: usize = 1024;
+
+/// Debounce delay of a watch stream. `POLL_INTERVAL` is the longest time between polls, each of which
+/// renews the subscriptions.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
+
+impl Serve<ListGuests> for Agent {
+    async fn serve(&self, caller: &Caller, request: ListGuests) -> ApiResult<List<Guest>> {
+        Ok(List::from_vec(
+            self.visible_guests(caller, &self.parse_selector(&request.target)?).await,
+        ))
+    }
+}
+
+impl Serve<GetTree> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetTree) -> ApiResult<List<Branch>> {
+        let mut tree = self.tree(caller, &self.parse_selector(&request.target)?).await;
+        if request.bare {
+            tree.iter_mut().for_each(|branch| branch.guests = Vec::new());
+        }
+        let bytes = |branch: &Branch| (branch.guests.len() + 1) * GUEST_BYTES;
+        let held = tree.iter().map(bytes).sum();
+        Ok(List::new(
+            held,
+            tree.into_iter().map(move |branch| Lazy::new(bytes(&branch), || branch)),
+        ))
+    }
+}
+
+impl Serve<GetGuest> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        GetGuest { node, engine, key }: GetGuest,
+    ) -> ApiResult<GuestDetail> {
+        let (id, key) = (self.resolve_node_id(&node)?, GuestKey { engine, key });
+        let target = self.parse_selector(&format!("node:{id}"))?;
+        let (tree, detail) =
+            tokio::join!(self.tree(caller, &target), self.guests.detail(id, key.clone()));
+        let missing = || {
+            ApiError::new(ErrorCode::NotFound, format!("no guest {key} is known on {node}"))
+                .hint("`peerage guests` lists them")
+        };
+        let Branch { name, engines, guests, .. } = tree.into_iter().next().ok_or_else(missing)?;
+        let guest = guests
+            .into_iter()
+            .find(|it| it.engine == engine && it.key == key.key)
+            .ok_or_else(missing)?;
+        let seen = self.guests.cached(&[id]).remove(&id).ok_or_else(missing)?;
+        let listed = seen.inventory.guest(&key).ok_or_else(missing)?;
+        let effect = |action: Action| match action.need(engine, guest.state) {
+            PowerRequirement::Engine => action.effect(listed),
+            PowerRequirement::Nothing => format!("it is {} already", guest.state),
+            PowerRequirement::Impossible(why) => why.to_owned(),
+        };
+        let status =
+            engines.iter().find(|status| (status.engine, status.user) == (engine, listed.user));
+        let samples = detail.samples.iter();
+        Ok(GuestDetail {
+            path: format!("/nodes/{name}/guests/{engine}/{}", key.key),
+            trouble: status.and_then(|status| status.error_message(&name)),
+            effects: Action::ALL.map(|action| (action.to_string(), effect(action))).into(),
+            samples: samples
+                .map(|it| Sample { cpu_percent: it.cpu_percent(), memory_bytes: it.memory_bytes() })
+                .collect(),
+            events: detail.history,
+            guest,
+        })
+    }
+}
+
+impl Serve<WatchGuests> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        request: WatchGuests,
+    ) -> ApiResult<ItemStream<GuestChange>> {
+        let target = self.parse_selector(&request.target)?;
+        let (sender, steps) = mpsc::channel(1);
+        let (agent, caller) = (self.clone(), caller.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = agent.stream_guest_changes(&caller, &target, &sender) => {}
+                () = sender.closed() => {}
+            }
+        });
+        Ok(ItemStream {
+            steps,
+            end: StreamLimits { after: request.lasts.map(Span::duration), items: request.limit },
+        })
+    }
+}
+
+impl Serve<WhoHas> for Agent {
+    async fn serve(&self, caller: &Caller, WhoHas { what }: WhoHas) -> ApiResult<List<Holder>> {
+        let what = what.trim();
+        let address = what
+            .trim_matches(['[', ']'])
+            .parse::<IpAddr>()
+            .ok()
+            .map(|it| it.to_canonical().to_string());
+        let address = address.or_else(|| mac(what));
+        // Replace spaces and commas with a wildcard, because a selector treats them as separators.
+        let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
+        let name = Target::of_guests(&format!("name:{pattern}"))
+            .map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
+        let guests =
+            self.visible_guests(caller, &Target::default()).await.into_iter().filter(|guest| {
+                match &address {
+                    Some(address) => {
+                        guest.addresses.contains(address) || guest.macs.contains(address)
+                    }
+                    None => name.matches(guest) || guest.id == what,
+                }
+            });
+        let known = self.guests.known_inventories();
+        let nodes = members::members(&self.node).into_iter().filter(|member| match &address {
+            _ if member.state.is_gone() => false,
+            Some(address) => {
+                let is_at = |at: &String| {
+                    at.rsplit_once(':')
+                        .is_some_and(|(host, _)| host.trim_matches(['[', ']']) == address)
+                };
+                let has_mac = known
+                    .iter()
+                    .any(|(node, it)| it.macs.contains(address) && node.to_string() == member.id);
+                has_mac || member.addresses.iter().chain(&member.seen_at).any(is_at)
+            }
+            None => name.matches(member) || member.id == what,
+        });
+        let nodes =
+            nodes.map(|member| Holder { node: member.name, node_id: member.id, guest: None });
+        let guests = guests.map(|it| Holder {
+            node: it.node.clone(),
+            node_id: it.node_id.clone(),
+            guest: Some(it),
+        });
+        Ok(List::from_vec(nodes.chain(guests).collect()))
+    }
+}
+
+impl Agent {
+    /// Resolves a node name or ID to the node's ID.
+    pub(super) fn resolve_node_id(&self, node: &str) -> ApiResult<NodeId> {
+        Ok(match self.resolve_target(node)? {
+            Where::Here => self.node.id(),
+            Where::There(other) => other.id,
+        })
+    }
+
+    async fn visible_guests(&self, caller: &Caller, target: &Target) -> Vec<Guest> {
+        self.tree(caller, target).await.into_iter().flat_map(|branch| branch.guests).collect()
+    }
+
+    async fn stream_guest_changes(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        steps: &mpsc::Sender<StreamStep<Lazy<GuestChange>>>,
+    ) -> Option<()> {
+        let (mut news, mut reported, mut count) = (self.watch_changes(), BTreeMap::new(), 0_u64);
+        steps.send(StreamStep { id: count.to_string(), told: None }).await.ok()?;
+        loop {
+            let mut before = std::mem::take(&mut reported);
+            let mut changes = Vec::new();
+            for guest in self.visible_guests(caller, target).await {
+                let key = (guest.node_id.clone(), guest.engine, guest.key.clone());
+                if !before.remove(&key).is_some_and(|before| guest.is_unchanged_from(&before)) {
+                    changes.push(GuestChange { gone: false, guest: guest.clone() });
+                }
+                reported.insert(key, guest);
+            }
+            for change in changes
+                .into_iter()
+                .chain(before.into_values().map(|guest| GuestChange { gone: true, guest }))
+            {
+                count += 1;
+                steps
+                    .send(StreamStep {
+                        id: count.to_string(),
+                        told: Some(StreamEntry::Item(Lazy::ready(change))),
+                    })
+                    .await
+                    .ok()?;
+            }
+            let _ = timeout(POLL_INTERVAL, news.next()).await;
+            // Poll less often in a large cluster: each guest takes a few microseconds.
+            sleep(DEBOUNCE + Duration::from_micros(50) * reported.len() as u32).await;
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Serves the operations that read settings from a backup file, without a running agent.
+
+use std::path::Path;
+
+use peerage_api::backup::BackupContents;
+use peerage_api::settings::{GetDocument, GetHistory, ListDocuments};
+use peerage_api::{ApiError, ErrorCode, Operation, Outline};
+use peerage_crdt as replica;
+use peerage_node::backup::Backup;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::failure::{backup_error, bad_name};
+use super::{ApiResult, settings};
+
+/// Returns a summary of a backup's contents.
+///
+/// # Errors
+/// The backup cannot be read.
+pub fn inspect_backup(path: &Path) -> ApiResult<BackupContents> {
+    Ok(read_backup(path)?.contents())
+}
+
+/// Runs a read operation against a backup. `fields` is the request, and the response has the same
+/// format as the agent's.
+///
+/// # Errors
+/// The backup cannot be read, or the operation fails.
+pub fn query_backup(path: &Path, asked: Outline, fields: Value) -> ApiResult<Value> {
+    let Backup { replica, roster, .. } = read_backup(path)?;
+    if asked.path == ListDocuments::PATH {
+        let ListDocuments { prefix, full, at } = parse_request(fields)?;
+        if prefix.starts_with('@') {
+            return Err(bad_name(&replica::NameError::Reserved));
+        }
+        if let Some(at) = at {
+            // A relative time counts back from the backup's latest change.
+            let latest = replica.changes().map(|change| change.at.wall_ms()).max().unwrap_or(0);
+            return to_json(&settings::documents_at(
+                &replica,
+                &roster,
+                &prefix,
+                at.ms(latest),
+                latest,
+            ));
+        }
+        let look = settings::snapshot_documents(&replica, &prefix);
+        return to_json(&settings::snapshot_to_list(look, roster, full).all());
+    }
+    if asked.path == GetHistory::PATH {
+        let GetHistory { path: named } = parse_request(fields)?;
+        let path = replica::Path::setting(&named).map_err(|e| bad_name(&e))?;
+        return to_json(&settings::document_history(&replica, roster, &path, &named)?.all());
+    }
+    if asked.path == GetDocument::PATH && asked.method.is_read_only() {
+        let get: GetDocument = parse_request(fields)?;
+        if get.reveal {
+            let message = "a backup holds its secrets sealed, and no key that opens them";
+            return Err(ApiError::new(ErrorCode::Refused, message));
+        }
+        let path = replica::Path::setting(&get.path).map_err(|e| bad_name(&e))?;
+        return to_json(&settings::document_to_api(&replica, roster, path, get)?.make());
+    }
+    Err(ApiError::new(ErrorCode::BadRequest, "a backup does not answer this")
+        .hint("`settings list`, `get` and `history` read it"))
+}
+
+fn read_backup(path: &Path) -> ApiResult<Backup> {
+    Backup::read(path).map_err(|error| backup_error(&error))
+}
+
+fn parse_request<O: DeserializeOwned>(fields: Value) -> ApiResult<O> {
+    serde_json::from_value(fields).map_err(|e| ApiError::new(ErrorCode::BadRequest, e.to_string()))
+}
+
+fn to_json(output: &impl Serialize) -> ApiResult<Value> {
+    serde_json::to_value(output).map_err(|e| ApiError::new(ErrorCode::Internal, e.to_string()))
+}

@@ -1,0 +1,64 @@
+//! Messages and checks for a node that may itself be partitioned from the cluster. Such a node does
+//! not claim that other members are gone, and removes a member only with `--force`.
+
+use peerage_api::{ApiError, ErrorCode};
+use peerage_node::membership::IsolationDetector;
+use peerage_swim::isolation::{Connectivity, RECONNECT_HINT};
+use peerage_swim::liveness::{MemberStatus, StateReason};
+
+use super::ApiResult;
+
+/// Checks that this node may remove a member without `--force`.
+///
+/// # Errors
+/// [`ErrorCode::NeedsForce`] if this node reaches too few members to know which side has failed.
+pub(super) async fn check_removal(
+    horizon: &IsolationDetector,
+    datacenter: &str,
+    name: &str,
+) -> ApiResult<()> {
+    let sight = horizon.probe_connectivity().await;
+    if !sight.needs_force_to_remove() {
+        return Ok(());
+    }
+    let (what, look) = match &sight.isolation {
+        Some(isolation) => (isolation.to_string(), isolation.hint()),
+        None => (reach_summary(&sight), "look at this host's network first".to_owned()),
+    };
+    let message = format!(
+        "{what}, so it may be this host that is cut off from {datacenter}, and whoever is removed \
+         stays out for good"
+    );
+    let hint = format!("{look}; if {name} is gone all the same: `peerage remove {name} --force`");
+    Err(ApiError::new(ErrorCode::NeedsForce, message).hint(hint))
+}
+
+/// Returns the message for an offline member, taking this node's own connectivity into account.
+pub(super) fn down_message(why: &str, standing: &MemberStatus, sight: &Connectivity) -> String {
+    let never = standing.why == StateReason::NeverHeard || !standing.was_alive;
+    let mut words = match (&sight.isolation, sight.can_suggest_removal()) {
+        (Some(isolation), _) => format!("{isolation}: look at this host first; {why}"),
+        (None, false) => format!("{why}; {}: look at both hosts", reach_summary(sight)),
+        (None, true) => {
+            format!("{why}; look at its host, or `peerage remove` it if it is gone for good")
+        }
+    };
+    if never {
+        words += "; ";
+        words += RECONNECT_HINT;
+    }
+    words
+}
+
+/// Returns the message for a suspect member.
+pub(super) fn suspect_message(why: String, sight: &Connectivity) -> String {
+    match &sight.isolation {
+        Some(isolation) => format!("{isolation}: look at this host first; {why}"),
+        None => why,
+    }
+}
+
+fn reach_summary(sight: &Connectivity) -> String {
+    let (reached, members) = (sight.reach.reached, sight.reach.members);
+    format!("this node reaches {reached} of {members} members, itself counted")
+}

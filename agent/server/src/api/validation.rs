@@ -1,0 +1,319 @@
+//! Schema validation of settings. A write must match its section's fields, and the documents that
+//! it references must exist. Node names are stored as IDs, and readers see the current names.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_api::settings::Fields;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Document, Edit, Field, Path, Replica};
+use peerage_model::settings::{self, Section, Violation, ViolationKind};
+use peerage_node::replica::Edits;
+use peerage_types::id::NodeId;
+use serde_json::Value;
+
+use super::redaction::hidden_refusal;
+use super::write_options::{RevertScope, WriteOptions};
+use super::{ApiResult, VisibilityFilter, secrets};
+
+/// Maximum number of violations or referring documents listed in one error message.
+const LISTED_MAX: usize = 8;
+
+/// The fields of each written document after the write. Empty if the write removes the document.
+type FieldsAfterWrite = BTreeMap<Path, BTreeMap<String, Value>>;
+
+/// Validates edits and prepares them for writing: replaces node names with IDs and encrypts
+/// secrets. Appends their approval records and a new epoch. Edits of reserved paths pass through
+/// unchanged.
+///
+/// # Errors
+/// An edit violates its schema or would leave a dangling reference.
+pub(super) fn prepare_edits(
+    replica: &Replica,
+    edits: Edits,
+    options: WriteOptions,
+) -> ApiResult<Edits> {
+    let sight = options.visibility;
+    let edits: Edits = edits
+        .into_iter()
+        .map(|(path, edit)| (path.clone(), normalize_edit(&path, edit, &sight.policy.roster)))
+        .collect();
+    let of_sections = || edits.iter().filter(|(path, _)| Section::of(path.as_str()).is_some());
+    let after: FieldsAfterWrite = of_sections()
+        .map(|(path, edit)| (path.clone(), fields_after(replica.document(path), edit)))
+        .collect();
+    let referring = LazyCell::new(|| referrers_by_path(replica, &after));
+    for (path, _) in of_sections() {
+        let before = replica.document(path).map(fields_of).unwrap_or_default();
+        let now = borrow_fields(&after[path]);
+        let mut wrong = settings::new_violations(path.as_str(), &before, &now);
+        match options.revert {
+            RevertScope::None => {}
+            RevertScope::OneField => {
+                wrong.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }))
+            }
+            RevertScope::Whole => wrong.clear(),
+        }
+        wrong.extend(missing_references(path, &before, &now, replica, &after));
+        wrong.extend(unknown_nodes(path, &before, &now));
+        if !wrong.is_empty() {
+            // Violations in a revert concern stored values, which the caller did not supply and may
+            // not be allowed to read.
+            let is_hidden = options.revert == RevertScope::Whole && !sight.can_read(path.as_str());
+            return Err(if is_hidden { hidden_refusal() } else { validation_error(path, &wrong) });
+        }
+        if now.is_empty()
+            && !before.is_empty()
+            && let Some(left) = referring.get(path.as_str())
+        {
+            return Err(still_referenced_error(path, left, sight));
+        }
+    }
+    if options.revert != RevertScope::Whole {
+        check_custom_schemas(replica, &edits, options.all_secret)?;
+    }
+    secrets::protect(replica, edits, options)
+}
+
+/// Returns all documents that refer to `path`, directly or transitively.
+pub(super) fn transitive_referrers(replica: &Replica, path: &Path) -> BTreeSet<Path> {
+    let referring = referrers_by_path(replica, &FieldsAfterWrite::new());
+    let (mut all, mut new) = (BTreeSet::new(), vec![path]);
+    while let Some(path) = new.pop() {
+        for one in referring.get(path.as_str()).into_iter().flatten() {
+            if all.insert(one.clone()) {
+                new.push(one);
+            }
+        }
+    }
+    all.remove(path);
+    all
+}
+
+/// Maps each referenced path to the documents that refer to it after the write.
+fn referrers_by_path(
+    replica: &Replica,
+    after: &FieldsAfterWrite,
+) -> BTreeMap<String, BTreeSet<Path>> {
+    let mut referring: BTreeMap<String, BTreeSet<Path>> = BTreeMap::new();
+    let mut note = |path: &Path, fields: &settings::Fields| {
+        for one in settings::references(path.as_str(), fields) {
+            referring.entry(one.path).or_default().insert(path.clone());
+        }
+    };
+    let names_any =
+        |section: &&Section| settings::SECTIONS.iter().any(|other| section.can_reference(other));
+    for section in settings::SECTIONS.iter().filter(names_any) {
+        let documents = replica.documents(section.name);
+        for (path, document) in documents.filter(|(path, _)| !after.contains_key(*path)) {
+            note(path, &fields_of(document));
+            // References that return when an unconfirmed change rolls back must also stay valid.
+            if let Some(lasting) = document.after_trials() {
+                note(path, &lasting.iter().map(|(name, value)| (name.as_str(), value)).collect());
+            }
+        }
+    }
+    after.iter().for_each(|(path, fields)| note(path, &borrow_fields(fields)));
+    referring
+}
+
+/// Returns a violation for each reference that the write adds to a missing document.
+fn missing_references(
+    path: &Path,
+    before: &settings::Fields,
+    now: &settings::Fields,
+    replica: &Replica,
+    after: &FieldsAfterWrite,
+) -> Vec<Violation> {
+    let known: Vec<_> =
+        settings::references(path.as_str(), before).into_iter().map(|one| one.path).collect();
+    let is_there = |one: &settings::Reference| {
+        let is_type = |fields: &settings::Fields| {
+            let of_type = fields.get(settings::TYPE).and_then(|name| name.as_str());
+            !fields.is_empty()
+                && (one.types.is_empty() || of_type.is_some_and(|name| one.types.contains(&name)))
+        };
+        let Ok(path) = one.path.parse::<Path>() else { return false };
+        match after.get(&path) {
+            Some(fields) => is_type(&borrow_fields(fields)),
+            None => replica.document(&path).is_some_and(|document| is_type(&fields_of(document))),
+        }
+    };
+    let named = settings::references(path.as_str(), now).into_iter();
+    let missing = named.filter(|one| !known.contains(&one.path) && !is_there(one));
+    missing
+        .map(|one| {
+            let what = match one.types {
+                [] => one.path,
+                types => format!("{} (of type {})", one.path, types.join(" or ")),
+            };
+            Violation { place: one.place, wrong: ViolationKind::Nowhere { what } }
+        })
+        .collect()
+}
+
+/// Describes the dangling references of a stored document. They arise when the target was removed
+/// on the other side of a partition.
+pub(super) fn dangling_references(
+    replica: &Replica,
+    path: &Path,
+    document: &Document,
+) -> Vec<String> {
+    let wrong = missing_references(
+        path,
+        &settings::Fields::new(),
+        &fields_of(document),
+        replica,
+        &FieldsAfterWrite::new(),
+    );
+    wrong.iter().map(Violation::to_string).collect()
+}
+
+/// Validates a write against custom schemas, including those in the same write. Existing violations
+/// are tolerated.
+fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> ApiResult<()> {
+    let is_own = |path: &Path| !path.is_reserved() && settings::may_hold_schema(path.as_str());
+    let own = || edits.iter().filter(|(path, _)| is_own(path));
+    let Ok(field) = Field::named(settings::SCHEMA) else { return Ok(()) };
+    let touches =
+        |edit: &Edit| edit.remove || edit.set.contains_key(&field) || edit.unset.contains(&field);
+    let holders: BTreeMap<&str, &Edit> =
+        own().filter(|(_, edit)| touches(edit)).map(|(path, edit)| (path.as_str(), edit)).collect();
+    for (path, edit) in own() {
+        if let Some(schema) = edit.set.get(&field) {
+            if is_secret {
+                let message = format!("{path}: a schema is no secret, for the nodes check by it");
+                return Err(
+                    ApiError::new(ErrorCode::BadRequest, message).hint("leave `--secret` out")
+                );
+            }
+            let wrong = settings::schema_violations(schema);
+            if !wrong.is_empty() {
+                return Err(validation_error(path, &wrong));
+            }
+        }
+        let stored = |above: &str| replica.document(&above.parse().ok()?);
+        let schema =
+            settings::schemas_above(path.as_str()).find_map(|above| match holders.get(above) {
+                Some(edit) => fields_after(stored(above), edit).remove(settings::SCHEMA),
+                None => stored(above)?.value(settings::SCHEMA).cloned(),
+            });
+        let (Some(schema), document) = (schema, replica.document(path)) else { continue };
+        let now = fields_after(document, edit);
+        if now.is_empty() {
+            continue;
+        }
+        let mut wrong = settings::custom_violations(&schema, &borrow_fields(&now));
+        if let Some(document) = document.filter(|document| document.exists()) {
+            let known = settings::custom_violations(&schema, &fields_of(document));
+            wrong.retain(|fault| settings::is_exhaustive(&known) && !known.contains(fault));
+        }
+        if !wrong.is_empty() {
+            return Err(validation_error(path, &wrong));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a violation for each unknown node name that the write adds.
+pub(super) fn unknown_nodes(
+    path: &Path,
+    before: &settings::Fields,
+    now: &settings::Fields,
+) -> Vec<Violation> {
+    let known: BTreeSet<String> =
+        settings::nodes(path.as_str(), before).into_iter().map(|(_, name)| name).collect();
+    // Known names have already been replaced with IDs, so any remaining name is unknown.
+    let named = settings::nodes(path.as_str(), now).into_iter();
+    let unknown = named.filter(|(_, id)| id.parse::<NodeId>().is_err() && !known.contains(id));
+    unknown
+        .map(|(place, name)| Violation {
+            place,
+            wrong: ViolationKind::Nowhere { what: format!("the node {name}") },
+        })
+        .collect()
+}
+
+/// Normalizes an edit: converts values to their fields' canonical form and replaces node names with
+/// IDs.
+pub(super) fn normalize_edit(path: &Path, mut edit: Edit, roster: &Roster) -> Edit {
+    let id_of = |name: &str| match name.parse::<NodeId>() {
+        Ok(_) => name.to_owned(),
+        Err(_) => {
+            roster.resolve(name).map_or_else(|_| name.to_owned(), |member| member.id.to_string())
+        }
+    };
+    let section = Section::of(path.as_str());
+    for (field, value) in &mut edit.set {
+        if let Some(rule) = section.and_then(|section| section.rule(field.as_str())) {
+            *value = rule.kind.coerce(value.take());
+        }
+        if let Some(by_id) = settings::map_node_refs(path.as_str(), field.as_str(), value, &id_of) {
+            *value = by_id;
+        }
+    }
+    edit
+}
+
+/// Returns a message for each schema violation of a stored document.
+pub(super) fn violation_messages(path: &str, fields: &Fields) -> Vec<String> {
+    let fields = fields.iter().map(|(name, value)| (name.as_str(), value)).collect();
+    let describe = |fault: &Violation| match fault.may_be_newer() {
+        true => format!("{fault} (it is kept: a newer version may know it)"),
+        false => fault.to_string(),
+    };
+    settings::violations(path, &fields).iter().map(describe).collect()
+}
+
+pub(super) fn fields_of(document: &Document) -> settings::Fields<'_> {
+    document.fields().map(|(field, value, _)| (field.as_str(), value)).collect()
+}
+
+pub(super) fn borrow_fields(fields: &BTreeMap<String, Value>) -> settings::Fields<'_> {
+    fields.iter().map(|(name, value)| (name.as_str(), value)).collect()
+}
+
+pub(super) fn fields_after(document: Option<&Document>, edit: &Edit) -> BTreeMap<String, Value> {
+    if edit.remove {
+        return BTreeMap::new();
+    }
+    let before = document.into_iter().flat_map(Document::fields);
+    let stays = before.filter(|(field, ..)| !edit.unset.contains(*field));
+    let stays = stays.map(|(field, value, _)| (field.to_string(), value.clone()));
+    let set = edit.set.iter().map(|(field, value)| (field.to_string(), value.clone()));
+    stays.chain(set).collect()
+}
+
+pub(super) fn validation_error(path: &Path, wrong: &[Violation]) -> ApiError {
+    let listed =
+        wrong.iter().take(LISTED_MAX).map(Violation::to_string).collect::<Vec<_>>().join("; ");
+    let more = match wrong.len().saturating_sub(LISTED_MAX) {
+        0 => String::new(),
+        more => format!("; and {more} more"),
+    };
+    let hint = match Section::of(path.as_str()) {
+        Some(section) => format!("`peerage settings schema {}` shows the fields", section.name),
+        None => format!("see the settings guide for schemas in the field {}", settings::SCHEMA),
+    };
+    ApiError::new(ErrorCode::BadRequest, format!("{path}: {listed}{more}")).hint(hint)
+}
+
+fn still_referenced_error(
+    path: &Path,
+    referring: &BTreeSet<Path>,
+    sight: &VisibilityFilter,
+) -> ApiError {
+    let seen = referring.iter().filter(|path| sight.can_read(path.as_str())).take(LISTED_MAX);
+    let mut named: Vec<String> = seen.map(Path::to_string).collect();
+    match referring.len() - named.len() {
+        0 => {}
+        1 if named.is_empty() => named.push("another document".to_owned()),
+        more => named.push(format!("{more} other documents")),
+    }
+    let verb = if referring.len() == 1 { "refers" } else { "refer" };
+    let message = format!("{} {verb} to {}", named.join(", "), sight.redact_path(path.as_str()));
+    ApiError::new(ErrorCode::NeedsForce, message).hint(
+        "change them first, or remove them together with it: `peerage settings unset --force`",
+    )
+}

@@ -1,0 +1,184 @@
+//! Converts each shape of API reply to an HTTP response.
+
+use std::future::Future;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::http::header::{ETAG, HeaderValue};
+use axum::response::Response;
+use peerage_api::{
+    ApiError, Item, JsonResponse, Large, Listed, Operation, Output, Part, Raw, Streamed,
+};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::fair_limiter::{LimiterKey, LimiterPermit};
+use super::file::file;
+use super::json::{json, json_response};
+use super::memory_budget::MemoryBudget;
+use super::request::RequestCaller;
+use super::stream::StreamLimiter;
+use crate::api::{FileDownload, ItemStream, Lazy, List, ReplyShape};
+
+/// The limits that all responses share: the memory budget and the stream limiter.
+#[derive(Debug, Clone)]
+pub(super) struct ResponseLimits {
+    pub(super) budget: MemoryBudget,
+    pub(super) streams: StreamLimiter,
+}
+
+/// A reply shape that can be sent as an HTTP response.
+pub(super) trait HttpReply: ReplyShape {
+    /// The permit that must be acquired before the handler runs.
+    type Ready: Send;
+
+    /// Acquires the permit, charged to `holder`.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy).
+    fn acquire<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        holder: LimiterKey,
+    ) -> impl Future<Output = Result<Self::Ready, ApiError>> + Send;
+
+    /// Builds the response.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Busy`](peerage_api::ErrorCode::Busy) if the memory budget is exhausted.
+    fn respond<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        by: &RequestCaller,
+        ready: Self::Ready,
+        reply: Self::Reply,
+    ) -> impl Future<Output = Result<Response, ApiError>> + Send;
+}
+
+impl<T: Part> HttpReply for JsonResponse<T> {
+    type Ready = ();
+
+    async fn acquire<O: Operation<Answer = Self>>(
+        _: &ResponseLimits,
+        _: LimiterKey,
+    ) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    async fn respond<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        by: &RequestCaller,
+        (): (),
+        output: T,
+    ) -> Result<Response, ApiError> {
+        let mut bytes = json(&output);
+        // The trailing newline is for terminals.
+        bytes.push(b'\n');
+        // The response to a write bypasses the budget, so that it is always sent.
+        let body = match O::METHOD.is_read_only() {
+            true => limits.budget.buffered_body(by.holder, bytes)?,
+            false => Body::from(bytes),
+        };
+        Ok(success_response::<O>(&output, body))
+    }
+}
+
+impl<T: Part> HttpReply for Large<T> {
+    type Ready = ();
+
+    async fn acquire<O: Operation<Answer = Self>>(
+        _: &ResponseLimits,
+        _: LimiterKey,
+    ) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    async fn respond<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        by: &RequestCaller,
+        (): (),
+        due: Lazy<T>,
+    ) -> Result<Response, ApiError> {
+        let (body, output) = limits.budget.lazy_body(by.holder, due).await?;
+        Ok(success_response::<O>(&output, body))
+    }
+}
+
+impl<T: Item> HttpReply for Listed<T> {
+    /// The snapshot permit, held until the snapshot has been charged to the budget. Operations that
+    /// query other nodes take none, because they would hold it while they wait.
+    type Ready = Option<OwnedSemaphorePermit>;
+
+    async fn acquire<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        _: LimiterKey,
+    ) -> Result<Self::Ready, ApiError> {
+        Ok(if O::ASKS_OTHERS { None } else { Some(limits.budget.snapshot_permit().await) })
+    }
+
+    async fn respond<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        by: &RequestCaller,
+        snapshot_permit: Option<OwnedSemaphorePermit>,
+        list: List<T>,
+    ) -> Result<Response, ApiError> {
+        let held = limits.budget.try_reserve(by.holder, list.held_bytes())?;
+        drop(snapshot_permit);
+        let sight = by.visibility();
+        let shows = move |item: &T| sight.is_visible(item);
+        let body = limits.budget.list_body(by.holder, list, shows, held).await?;
+        Ok(json_response(StatusCode::OK, body))
+    }
+}
+
+impl<T: Item> HttpReply for Streamed<T> {
+    /// The stream's permit.
+    type Ready = LimiterPermit;
+
+    async fn acquire<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        holder: LimiterKey,
+    ) -> Result<LimiterPermit, ApiError> {
+        limits.streams.acquire_permit(holder)
+    }
+
+    async fn respond<O: Operation<Answer = Self>>(
+        limits: &ResponseLimits,
+        by: &RequestCaller,
+        permit: LimiterPermit,
+        items: ItemStream<T>,
+    ) -> Result<Response, ApiError> {
+        Ok(limits.streams.response(by.clone(), permit, items))
+    }
+}
+
+impl HttpReply for Raw {
+    type Ready = ();
+
+    async fn acquire<O: Operation<Answer = Self>>(
+        _: &ResponseLimits,
+        _: LimiterKey,
+    ) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    async fn respond<O: Operation<Answer = Self>>(
+        _: &ResponseLimits,
+        _: &RequestCaller,
+        (): (),
+        sent: FileDownload,
+    ) -> Result<Response, ApiError> {
+        Ok(file(sent))
+    }
+}
+
+fn success_response<O: Operation>(output: &Output<O>, body: Body) -> Response {
+    let is_on_its_way = O::IS_ON_ITS_WAY.is_some_and(|is_on_its_way| is_on_its_way(output));
+    let status = if is_on_its_way { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let mut response = json_response(status, body);
+    // Stamps are ASCII. If one is not a valid header value, omit the ETag rather than fail the
+    // response.
+    if let Some(tag) =
+        O::STAMP.and_then(|stamp| HeaderValue::try_from(format!("\"{}\"", stamp(output))).ok())
+    {
+        response.headers_mut().insert(ETAG, tag);
+    }
+    response
+}

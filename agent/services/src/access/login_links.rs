@@ -1,0 +1,98 @@
+//! One-time sign-in links. A link is valid for five minutes and signs in as the user who requested
+//! it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use data_encoding::BASE64URL_NOPAD;
+use peerage_model::access::Process;
+use sha2::{Digest, Sha256};
+
+/// Lifetime of a sign-in link.
+pub const LINK_LIFETIME: Duration = Duration::from_secs(300);
+
+/// Maximum number of unused links. Beyond it, the oldest link of the user with the most links is
+/// evicted.
+const LINKS_MAX: usize = 64;
+
+/// The unused links, keyed by the hash of their secret. The secrets themselves are not stored.
+#[derive(Debug, Default)]
+pub(super) struct LoginLinks {
+    open: BTreeMap<[u8; 32], PendingLink>,
+}
+
+#[derive(Debug)]
+struct PendingLink {
+    process: Process,
+    until: Duration,
+}
+
+impl LoginLinks {
+    /// Creates a link for a process and returns its secret. `now` is monotonic time.
+    pub(super) fn create(&mut self, process: Process, now: Duration) -> String {
+        self.open.retain(|_, open| open.until > now);
+        if self.open.len() >= LINKS_MAX {
+            let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
+            self.open.values().for_each(|open| *counts.entry(open.process.uid).or_default() += 1);
+            let order = |open: &PendingLink| (Reverse(counts.get(&open.process.uid)), open.until);
+            let oldest = self.open.iter().min_by_key(|(_, open)| order(open));
+            if let Some(oldest) = oldest.map(|(hash, _)| *hash) {
+                self.open.remove(&oldest);
+            }
+        }
+        let secret = BASE64URL_NOPAD.encode(&rand::random::<[u8; 24]>());
+        self.open.insert(hash(&secret), PendingLink { process, until: now + LINK_LIFETIME });
+        secret
+    }
+
+    /// Consumes a link. Returns `None` if it is unknown, used or expired.
+    pub(super) fn redeem(&mut self, secret: &str, now: Duration) -> Option<Process> {
+        let open = self.open.remove(&hash(secret.trim()))?;
+        (open.until > now).then_some(open.process)
+    }
+}
+
+fn hash(secret: &str) -> [u8; 32] {
+    Sha256::digest(secret).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn root() -> Process {
+        Process { uid: 0, gid: 0, user: None, groups: Vec::new(), session: None }
+    }
+
+    #[test]
+    fn link_is_single_use_and_expires() {
+        let (mut links, now) = (LoginLinks::default(), Duration::from_secs(7));
+        let secret = links.create(root(), now);
+        assert_eq!(links.redeem("other", now), None);
+        assert_eq!(links.redeem(&secret, now), Some(root()));
+        assert_eq!(links.redeem(&secret, now), None);
+        let late = links.create(root(), now);
+        assert_eq!(links.redeem(&late, now + LINK_LIFETIME), None);
+    }
+
+    #[test]
+    fn many_links_of_one_user_do_not_evict_other_users() {
+        let mut links = LoginLinks::default();
+        let first = links.create(root(), Duration::ZERO);
+        for n in 0..1000 {
+            links.create(Process { uid: 1000, ..root() }, Duration::from_millis(n));
+        }
+        assert!(links.redeem(&first, Duration::from_secs(1)).is_some());
+    }
+
+    #[test]
+    fn oldest_link_is_evicted_at_the_limit() {
+        let mut links = LoginLinks::default();
+        let secrets: Vec<_> = (0..=LINKS_MAX as u64)
+            .map(|n| links.create(root(), Duration::from_millis(n)))
+            .collect();
+        assert_eq!(links.redeem(&secrets[0], Duration::from_secs(1)), None);
+        assert!(links.redeem(&secrets[1], Duration::from_secs(1)).is_some());
+    }
+}

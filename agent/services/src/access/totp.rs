@@ -1,0 +1,94 @@
+//! Verifies TOTP and recovery codes, and ensures that each is used only once.
+
+use std::time::Duration;
+
+use peerage_cluster::secrets::DecryptError;
+use peerage_crdt::{Actor, Replica};
+use peerage_model::access::{Account, Subject, TotpKey, TotpState, VerifiedCode};
+use peerage_node::node::Node;
+use peerage_node::replica::{TransactionError, Views};
+use tokio::time::Instant;
+
+/// Timeout for the online members to confirm that a code was used. It is bounded so that a member
+/// that responds but cannot write does not block all sign-ins.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reason why a code was not accepted.
+#[derive(Debug)]
+pub(super) enum TotpError {
+    /// The code was rejected for this reason.
+    Rejected(&'static str),
+    /// This node cannot verify the code, or cannot record its use.
+    Unavailable(String),
+}
+
+/// Verifies a user's code and marks it as used, so that no other reachable node accepts it. Returns
+/// a description of the code for events.
+pub(super) async fn consume(
+    node: &Node,
+    account: &Account,
+    code: &str,
+) -> Result<String, TotpError> {
+    const WRONG: TotpError = TotpError::Rejected("the code was wrong, or was used before");
+    let (Some(membership), Some(codes)) = (node.membership(), &account.codes) else {
+        return Err(WRONG);
+    };
+    if code.is_empty() {
+        return Err(TotpError::Rejected("no code was given"));
+    }
+    let Some(sealed) = codes.key.clone() else {
+        return Err(TotpError::Rejected(
+            "two keys for codes were set on both sides of a partition, and neither counts until one is \
+             set again",
+        ));
+    };
+    let (replica, user) = (&membership.replica, account.id);
+    let path = Subject::User(user).path();
+    let unable = |error: &dyn std::fmt::Display| TotpError::Unavailable(error.to_string());
+
+    let place = path.clone();
+    let open = move |replica: &Replica| replica.open(&place, &TotpState::key_field(), &sealed);
+    let opened = replica.read(open).await.map_err(|error| unable(&error))?;
+    let key = opened.as_ref().ok().and_then(|key| TotpKey::read(key.as_str()?));
+    let matched = codes.find(&user, key.as_ref(), code, node.now().wall_ms);
+    let Some(matched) = matched else {
+        return Err(match opened {
+            Err(DecryptError::NoKey(_)) => TotpError::Unavailable(format!(
+                "this node cannot check codes yet: try another node, or a recovery code; if no node \
+                 can, `peerage user totp {} --off` on a host helps",
+                account.name.shown
+            )),
+            _ => WRONG,
+        });
+    };
+
+    let by = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>());
+    let (claimed, text) = (matched.clone(), by.clone());
+    let claim = move |_: &Replica, views: &Views| {
+        let account = views.access.account(&user);
+        let codes = account.and_then(|account| account.codes.as_ref());
+        let codes = codes.filter(|codes| codes.is_unused(&claimed)).ok_or(())?;
+        Ok(((), vec![(path, codes.claim_edit(&claimed, &text))]))
+    };
+    let actor = Actor { who: account.name.shown.clone(), via: "sign-in".into() };
+    let written = replica.transact(actor, true, claim).await.map_err(|error| match error {
+        TransactionError::Decided(()) => WRONG,
+        TransactionError::Failed(why) => unable(&why),
+    })?;
+    if let Some(receipts) = written.1.receipts {
+        let alive = membership.members.alive();
+        let deadline = Instant::now() + REPLICATION_TIMEOUT;
+        receipts.wait_until(deadline, |nodes| alive.is_subset(nodes)).await;
+    }
+    let access = replica.views().borrow().access.clone();
+    let codes = access.account(&user).and_then(|account| account.codes.as_ref());
+    let codes = codes.filter(|codes| codes.is_sole_claim(&matched, &by)).ok_or(WRONG)?;
+    Ok(describe(&matched, codes))
+}
+
+fn describe(matched: &VerifiedCode, codes: &TotpState) -> String {
+    match matched.is_recovery() {
+        false => "a code".to_owned(),
+        true => format!("a recovery code ({} are left)", codes.recovery_left()),
+    }
+}

@@ -1,0 +1,143 @@
+//! Consumer checkpoints: what each consumer last applied. They persist across agent restarts, so
+//! that a consumer with nothing new is not run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use data_encoding::HEXLOWER;
+use peerage_crdt::Path;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest as _, Sha256};
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+/// Returns the hex SHA-256 of these length-prefixed strings.
+pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
+    let mut hash = Sha256::new();
+    for text in texts {
+        hash.update((text.len() as u64).to_le_bytes());
+        hash.update(text);
+    }
+    HEXLOWER.encode(&hash.finalize())
+}
+
+/// A directory with one checkpoint file per consumer. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct CheckpointStore {
+    folder: Arc<PathBuf>,
+    /// Checkpoints that could not be written to disk, by file. Without them a full disk would cause
+    /// commands to be repeated.
+    unsaved: Arc<Mutex<BTreeMap<PathBuf, Arc<[u8]>>>>,
+}
+
+impl CheckpointStore {
+    /// Creates a store in `folder`, which is created on the first write.
+    pub(super) fn new(folder: PathBuf) -> Self {
+        Self { folder: Arc::new(folder), unsaved: Arc::default() }
+    }
+
+    /// Loads a consumer's checkpoint. Returns `None` if there is none; the consumer then applies
+    /// everything.
+    pub(super) async fn load<T: DeserializeOwned + Send + 'static>(
+        &self,
+        consumer: &Path,
+    ) -> Option<T> {
+        let file = self.file(consumer);
+        if let Some(text) = self.lock_unsaved().get(&file) {
+            return serde_json::from_slice(text).ok();
+        }
+        spawn_blocking(move || serde_json::from_slice(&fs::read(file).ok()?).ok()).await.ok()?
+    }
+
+    /// Saves a consumer's checkpoint.
+    pub(super) async fn save(&self, consumer: &Path, taken: &impl Serialize) {
+        let (file, records) = (self.file(consumer), self.clone());
+        let text = Arc::<[u8]>::from(serde_json::to_vec(taken).unwrap_or_default());
+        self.lock_unsaved().insert(file.clone(), text.clone());
+        self.run_blocking(move || {
+            let new = file.with_extension("new");
+            fs::create_dir_all(file.parent().unwrap_or(&file))?;
+            fs::write(&new, text)?;
+            fs::rename(new, &file)?;
+            records.lock_unsaved().remove(&file);
+            Ok(())
+        })
+        .await;
+    }
+
+    /// Removes a consumer's checkpoint.
+    pub(super) async fn remove(&self, consumer: &Path) {
+        let file = self.file(consumer);
+        self.lock_unsaved().remove(&file);
+        self.run_blocking(move || remove(&file)).await;
+    }
+
+    /// Removes the checkpoints of all consumers except these.
+    pub(super) async fn retain(&self, consumers: impl IntoIterator<Item = &Path>) {
+        let known: BTreeSet<_> =
+            consumers.into_iter().map(|consumer| self.file(consumer)).collect();
+        self.lock_unsaved().retain(|file, _| known.contains(file));
+        let folder = self.folder.clone();
+        self.run_blocking(move || {
+            let entries = match fs::read_dir(&*folder) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                entries => entries?,
+            };
+            for entry in entries {
+                let file = entry?.path();
+                // A file with another extension is still being written.
+                if file.extension().is_some_and(|ending| ending == "json") && !known.contains(&file)
+                {
+                    remove(&file)?;
+                }
+            }
+            Ok(())
+        })
+        .await;
+    }
+
+    async fn run_blocking(&self, change: impl FnOnce() -> io::Result<()> + Send + 'static) {
+        if let Ok(Err(error)) = spawn_blocking(change).await {
+            warn!(
+                "after a restart the agent will not know all that it has done: {}: {error}",
+                self.folder.display()
+            );
+        }
+    }
+
+    fn lock_unsaved(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<[u8]>>> {
+        self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a consumer's checkpoint path. `=` can replace `/` because hook and template ids
+    /// never contain it.
+    fn file(&self, consumer: &Path) -> PathBuf {
+        self.folder.join(consumer.as_str().replace('/', "=") + ".json")
+    }
+}
+
+fn remove(file: &std::path::Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unwritable_checkpoint_is_kept_in_memory_until_removed() {
+        let (records, hook) =
+            (CheckpointStore::new("/dev/null/none".into()), "hooks/a".parse().unwrap());
+        records.save(&hook, &7).await;
+        assert_eq!(records.load(&hook).await, Some(7));
+        records.remove(&hook).await;
+        assert_eq!(records.load::<u8>(&hook).await, None);
+    }
+}

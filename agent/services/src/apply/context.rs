@@ -1,0 +1,23 @@
+//! The context shared by all consumers of one cluster's settings.
+
+use std::sync::Arc;
+
+use peerage_helper::HelperClient;
+use peerage_node::membership::Membership;
+use tokio::sync::{Mutex, Notify};
+
+use super::checkpoint::CheckpointStore;
+use super::delivery::TargetSender;
+use super::mirror::Mirror;
+
+pub(super) struct ApplyContext {
+    pub(super) membership: Arc<Membership>,
+    pub(super) helper: HelperClient,
+    pub(super) sender: TargetSender,
+    pub(super) records: CheckpointStore,
+    pub(super) mirror: Option<Mirror>,
+    /// Serializes template rendering, because each render may use a lot of memory.
+    pub(super) rendering: Mutex<()>,
+    /// Signalled when a consumer's status changes.
+    pub(super) changed: Notify,
+}

@@ -1,0 +1,86 @@
+//! The work queue of changed documents, and helpers for reading settings from the replica.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::time::Duration;
+
+use peerage_crdt::{Path, Replica, SignedChange};
+use peerage_model::approval;
+use peerage_model::settings::deserialize_document;
+use peerage_node::feed::{Feed, FeedMessage};
+use peerage_node::membership::Membership;
+use peerage_node::replica::WriteFailure;
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use super::snapshot::DocumentSnapshot;
+
+/// Maximum number of documents read in one query. The agent does nothing else during a query.
+pub(super) const BATCH_MAX: usize = 16;
+
+/// Delay before a read is retried after a failed local disk write.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The set of documents that need to be reconciled.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct DirtyPaths {
+    /// Whether all documents need it, because changes may have been missed.
+    pub(super) all: bool,
+    pub(super) paths: BTreeSet<Path>,
+}
+
+impl DirtyPaths {
+    pub(super) fn add(&mut self, next: FeedMessage<SignedChange>) {
+        match next {
+            FeedMessage::Thing(numbered) => drop(self.paths.insert(document_of(&numbered.thing))),
+            FeedMessage::Gap(_) => self.all = true,
+        }
+    }
+
+    /// Adds all changes after position `at`, like [`Feed::catch_up`].
+    pub(super) fn catch_up(&mut self, feed: &Feed<SignedChange>, at: &mut u64) {
+        self.all |= !feed.catch_up(at, |change| self.paths.extend([document_of(change)]));
+    }
+
+    /// Returns whether any document in `section` may have changed.
+    pub(super) fn touches(&self, section: &str) -> bool {
+        let mut from = self.paths.range::<str, _>((Bound::Included(section), Bound::Unbounded));
+        self.all || from.next().is_some_and(|path| path.begins_with(section))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.all && self.paths.is_empty()
+    }
+}
+
+/// Returns the document that a change writes or approves.
+fn document_of(change: &SignedChange) -> Path {
+    approval::approved_by(change).unwrap_or_else(|| change.path.clone())
+}
+
+/// Runs a query on the replica, retrying after disk errors. Returns `None` if the replica has
+/// stopped.
+pub(super) async fn read<T: Send + 'static>(
+    membership: &Membership,
+    query: impl Fn(&Replica) -> T + Clone + Send + 'static,
+) -> Option<T> {
+    loop {
+        match membership.replica.read(query.clone()).await {
+            Ok(seen) => return Some(seen),
+            Err(WriteFailure::Disk(_)) => sleep(RETRY_INTERVAL).await,
+            Err(_) => return None,
+        }
+    }
+}
+
+/// Reads a document with its secrets decrypted, and deserializes it.
+pub(super) async fn read_decrypted<T: DeserializeOwned>(
+    membership: &Membership,
+    path: &Path,
+) -> Result<T, String> {
+    let (roster, at) = (membership.roster(), path.clone());
+    let sheet =
+        read(membership, move |replica| DocumentSnapshot::read(replica, &at, &roster, true)).await;
+    let sheet = sheet.ok_or("the agent is stopping")??.ok_or("there is no such document")?;
+    deserialize_document(path.as_str(), sheet.whole.unwrap_or(sheet.open))
+}

@@ -1,0 +1,345 @@
+//! Renders templates into file contents. The language is Jinja, implemented by `minijinja`.
+//!
+//! A template reads settings through two functions: `setting("storage/nas1")` returns one document,
+//! and `settings("storage")` returns all documents below a path, keyed by the rest of their path.
+//! `members` is the list of nodes, and `node` is this one. A template's dependencies are only
+//! discovered while it renders, so rendering is repeated until all of them are loaded.
+//!
+//! Anyone who can write settings can write a template that exhausts memory or recurses without
+//! limit, so each one is rendered in a subprocess with resource limits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _, Write};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use minijinja::syntax::SyntaxConfig;
+use minijinja::value::{Serde, Value};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context};
+use peerage_crdt::Path;
+use rustix::process::{Resource, Rlimit, setrlimit};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::snapshot::Fields;
+
+/// The first argument that selects the render subprocess.
+pub const RENDER: &str = "@render";
+
+/// Maximum number of steps (fuel) per template. 1,000 lines for each of 100 nodes take a tenth of
+/// it.
+const STEPS_MAX: u64 = 10_000_000;
+
+/// Memory limit of the subprocess, in bytes. The next constant is its CPU limit, in seconds.
+const MEMORY_MAX: u64 = 128 * 1024 * 1024;
+const SECONDS_MAX: u64 = 3;
+
+/// Wall-clock timeout for the subprocess. On a busy host it gets the CPU for only part of that
+/// time.
+const RENDER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Maximum size of a rendered file, in bytes.
+const FILE_BYTES_MAX: usize = 1024 * 1024;
+
+/// A dependency of a template: one document, or all documents below a path.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct TemplateDependency {
+    pub(super) path: String,
+    pub(super) is_below: bool,
+}
+
+impl TemplateDependency {
+    /// Returns whether the dependency covers the document at `path`.
+    pub(super) fn covers(&self, path: &Path) -> bool {
+        match path.as_str().strip_prefix(&self.path) {
+            Some(rest) if self.is_below => rest.starts_with('/'),
+            rest => rest == Some(""),
+        }
+    }
+}
+
+/// A member as templates see it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct TemplateMember {
+    pub(super) name: String,
+    pub(super) id: String,
+    /// The member's addresses without ports, best first.
+    pub(super) addresses: Vec<String>,
+}
+
+/// A template with the data for all its known dependencies.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RenderJob {
+    /// The path of the template, for messages.
+    pub(super) name: String,
+    pub(super) text: String,
+    pub(super) needs: BTreeSet<TemplateDependency>,
+    pub(super) documents: BTreeMap<String, Fields>,
+    pub(super) members: Vec<TemplateMember>,
+    pub(super) node: Option<TemplateMember>,
+    /// Whether any fields are secrets, which error messages must not quote.
+    pub(super) has_secrets: bool,
+}
+
+/// The result of a render.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum RenderOutcome {
+    /// The file contents, and the dependencies that were used.
+    Text { text: String, needs: BTreeSet<TemplateDependency> },
+    /// The template has a dependency that was not supplied.
+    Needs(TemplateDependency),
+    /// The template is invalid, or refers to something that does not exist.
+    Wrong(String),
+}
+
+/// Renders a template in a subprocess.
+pub(super) async fn render(job: &RenderJob) -> io::Result<RenderOutcome> {
+    let mut child = Command::new("/proc/self/exe")
+        .arg(RENDER)
+        .env_clear()
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    let request = serde_json::to_vec(job)?;
+    let mut stdin = child.stdin.take();
+    let exchange = async {
+        if let Some(stdin) = &mut stdin {
+            stdin.write_all(&request).await?;
+        }
+        drop(stdin);
+        child.wait_with_output().await
+    };
+    let wrong = |why: &str| Ok(RenderOutcome::Wrong(why.to_owned()));
+    match timeout(RENDER_TIMEOUT, exchange).await {
+        Ok(Ok(ended)) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
+        Ok(Ok(_)) => wrong("it takes too much memory or time, or it is nested too deeply"),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+            wrong("what it reads is too much for one file")
+        }
+        Ok(Err(error)) => Err(error),
+        Err(_) => wrong("it takes too much time"),
+    }
+}
+
+/// Renders the job on standard input and prints the result.
+///
+/// # Errors
+/// If the job cannot be read, or the resource limits cannot be set.
+pub fn render_main() -> io::Result<()> {
+    for (resource, max) in
+        [(Resource::Data, MEMORY_MAX), (Resource::Cpu, SECONDS_MAX), (Resource::Core, 0)]
+    {
+        setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) })?;
+    }
+    let mut request = Vec::new();
+    io::stdin().read_to_end(&mut request)?;
+    let job: RenderJob = serde_json::from_slice(&request)?;
+    io::stdout().write_all(&serde_json::to_vec(&render_in_process(job))?)
+}
+
+fn render_in_process(job: RenderJob) -> RenderOutcome {
+    let RenderJob { name, text, needs, documents, members, node, has_secrets } = job;
+    let value = |(path, fields): (String, Fields)| (path, Value::from(Serde(&fields)));
+    let settings = TemplateSettings {
+        needs,
+        documents: documents.into_iter().map(value).collect(),
+        used: Mutex::default(),
+        missing: Mutex::default(),
+    };
+    let settings = Arc::new(settings);
+    let mut written = BoundedOutput(Vec::new());
+    let context = context! { members => Serde(members), node => Serde(node) };
+    let done = environment(&settings).and_then(|environment| {
+        let template = environment.template_from_named_str(&name, &text)?;
+        template.render_captured_to(context, &mut written).map(drop)
+    });
+    if let Some(need) = lock(&settings.missing).take() {
+        return RenderOutcome::Needs(need);
+    }
+    match done {
+        Err(error) if has_secrets => {
+            let line = error.line().unwrap_or_default();
+            RenderOutcome::Wrong(format!(
+                "{} in line {line}; details are hidden because the template uses secrets",
+                error.kind()
+            ))
+        }
+        Err(error) => RenderOutcome::Wrong(error_chain(&error)),
+        Ok(()) => {
+            let needs = std::mem::take(&mut *lock(&settings.used));
+            RenderOutcome::Text { text: String::from_utf8_lossy(&written.0).into_owned(), needs }
+        }
+    }
+}
+
+fn environment(settings: &Arc<TemplateSettings>) -> Result<Environment<'static>, Error> {
+    let mut environment = Environment::new();
+    environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
+    environment.set_auto_escape_callback(|_| AutoEscape::None);
+    environment.set_fuel(Some(STEPS_MAX));
+    let mut syntax = SyntaxConfig::builder();
+    syntax.trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true);
+    environment.set_syntax(syntax.build()?);
+    let of_one = settings.clone();
+    environment.add_function("setting", move |path: &str| of_one.document(path));
+    let of_many = settings.clone();
+    environment.add_function("settings", move |path: &str| of_many.below(path));
+    Ok(environment)
+}
+
+/// Formats an error with its chain of causes.
+fn error_chain(error: &Error) -> String {
+    let mut message = error.to_string();
+    let mut cause = std::error::Error::source(error);
+    while let Some(error) = cause {
+        message = format!("{message}: {error}");
+        cause = error.source();
+    }
+    message
+}
+
+/// The settings that are available to a template.
+#[derive(Debug)]
+struct TemplateSettings {
+    /// The dependencies for which `documents` is complete.
+    needs: BTreeSet<TemplateDependency>,
+    documents: BTreeMap<String, Value>,
+    used: Mutex<BTreeSet<TemplateDependency>>,
+    /// The first dependency that the template requested and that was not supplied.
+    missing: Mutex<Option<TemplateDependency>>,
+}
+
+impl TemplateSettings {
+    fn document(&self, path: &str) -> Result<Value, Error> {
+        let path = self.require(path, false)?;
+        self.documents
+            .get(&path)
+            .cloned()
+            .ok_or_else(|| template_error(format!("there is no document {path}")))
+    }
+
+    fn below(&self, path: &str) -> Result<Value, Error> {
+        let path = self.require(path.trim_end_matches('/'), true)?;
+        let below = self.documents.iter().filter_map(|(other, fields)| {
+            let rest = other.strip_prefix(&path)?.strip_prefix('/')?;
+            Some((rest.to_owned(), fields.clone()))
+        });
+        Ok(Value::from(below.collect::<BTreeMap<String, Value>>()))
+    }
+
+    fn require(&self, path: &str, is_below: bool) -> Result<String, Error> {
+        let path =
+            Path::setting(path).map_err(|error| template_error(error.to_string()))?.to_string();
+        let need = TemplateDependency { path: path.clone(), is_below };
+        if self.needs.contains(&need) {
+            lock(&self.used).insert(need);
+            return Ok(path);
+        }
+        lock(&self.missing).get_or_insert(need);
+        Err(template_error(format!("{path} is not read yet")))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn template_error(message: String) -> Error {
+    Error::new(ErrorKind::InvalidOperation, message)
+}
+
+/// An output buffer limited to [`FILE_BYTES_MAX`].
+struct BoundedOutput(Vec<u8>);
+
+impl Write for BoundedOutput {
+    fn write(&mut self, more: &[u8]) -> io::Result<usize> {
+        if self.0.len() + more.len() > FILE_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "the file is longer than {FILE_BYTES_MAX} bytes"
+            )));
+        }
+        self.0.extend_from_slice(more);
+        Ok(more.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Renders with these documents, repeating until all dependencies are supplied, as the template
+    /// consumer does.
+    fn render_with(
+        text: &str,
+        documents: &serde_json::Value,
+        has_secrets: bool,
+    ) -> Result<String, String> {
+        let all: BTreeMap<String, Fields> = serde_json::from_value(documents.clone()).unwrap();
+        let mut needs = BTreeSet::new();
+        loop {
+            let is_needed = |path: &str| {
+                let path = Path::setting(path).unwrap();
+                needs.iter().any(|need: &TemplateDependency| need.covers(&path))
+            };
+            let documents = all.iter().filter(|(path, _)| is_needed(path));
+            let job = RenderJob {
+                name: "templates/web.html".into(),
+                text: text.into(),
+                documents: documents.map(|(path, fields)| (path.clone(), fields.clone())).collect(),
+                needs: needs.clone(),
+                members: Vec::new(),
+                node: None,
+                has_secrets,
+            };
+            match render_in_process(job) {
+                RenderOutcome::Text { text, .. } => return Ok(text),
+                RenderOutcome::Needs(need) => assert!(needs.insert(need), "it is asked for once"),
+                RenderOutcome::Wrong(why) => return Err(why),
+            }
+        }
+    }
+
+    #[test]
+    fn template_reads_one_document_or_all_below_a_path() {
+        let documents = json!({
+            "app/a": {"port": 1, "tags": ["<x>", "y"]}, "app/b": {"port": 2}, "apple": {"port": 3},
+        });
+        let text = "{% for name, app in settings('app')|items %}\n{{ name }}={{ app.port }}\n{% endfor %}\n\
+                    {{ setting('app/a').tags|join(',') }} {{ setting('app/b').tags|default('none') }}\n";
+        assert_eq!(render_with(text, &documents, false).unwrap(), "a=1\nb=2\n<x>,y none\n");
+        let text = "{% if settings('none') %}a{% else %}b{% endif %}";
+        assert_eq!(render_with(text, &documents, false).unwrap(), "b");
+    }
+
+    #[test]
+    fn errors_name_the_line_hide_secrets_and_enforce_limits() {
+        let documents = json!({"app/a": {"port": 1, "password": "hunter2"}});
+        let wrong = |text: &str| render_with(text, &documents, false).unwrap_err();
+        let error = wrong("\n\n{{ setting('app/none').port }}");
+        assert!(error.contains("there is no document app/none") && error.contains(":3"), "{error}");
+        assert!(wrong("{{ setting('app/a').host }}").contains("undefined"));
+        assert!(wrong("{{ setting('@member/x') }}").contains("invalid operation"));
+        let endless =
+            "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
+        assert!(wrong(endless).contains("fuel"), "{}", wrong(endless));
+        let long = "{% for a in range(2000) %}{{ 'x' * 1000 }}{% endfor %}";
+        assert!(wrong(long).contains("longer than"), "{}", wrong(long));
+
+        let leaking = "{{ setting(setting('app/a').password) }}";
+        assert!(wrong(leaking).contains("hunter2"));
+        let error = render_with(leaking, &documents, true).unwrap_err();
+        assert!(!error.contains("hunter2") && error.contains("line 1"), "{error}");
+    }
+}

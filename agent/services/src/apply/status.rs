@@ -1,0 +1,32 @@
+//! The description and status of a consumer.
+
+use std::sync::Arc;
+
+use peerage_crdt::Stamp;
+
+use super::snapshot::Fields;
+
+/// The status of a consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ConsumerStatus {
+    /// A change is waiting to be applied.
+    Pending,
+    /// A change is being applied.
+    Running,
+    /// Everything up to this stamp is applied.
+    Done(Option<Stamp>),
+    /// There is nothing to do, or root has not enabled it. In the latter case the message says how
+    /// to enable it.
+    Off(Option<String>),
+    /// The last run failed and will be retried.
+    Failed(Arc<str>),
+}
+
+/// The settings that define a consumer. A section has none: root enables it on each host.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct ConsumerDescription {
+    pub(super) stamp: Option<Stamp>,
+    pub(super) fields: Fields,
+    /// The reason why the consumer cannot be used, regardless of its fields.
+    pub(super) refused: Option<String>,
+}

@@ -1,0 +1,195 @@
+//! The short jobs on one certificate: key handling, queueing an order, signing by the internal CA,
+//! revocation and the renewal window.
+
+use std::time::Duration;
+
+use peerage_host::clock::rfc3339;
+use peerage_model::certs::{
+    AUTHORITY, CaRequestKind, CertCase, Entry, Issued, NextAction, Outcome, Revocation, Source,
+    Window,
+};
+
+use super::x509::{self, Chain};
+use super::{CertContext, KeyAndChain, OrderError, ca};
+
+/// Default, minimum and maximum interval between requests for the renewal window (RFC 9773, section
+/// 4.3).
+const WINDOW_CHECK_DEFAULT: Duration = Duration::from_secs(6 * 3600);
+const WINDOW_CHECK_MIN: Duration = Duration::from_secs(60);
+const WINDOW_CHECK_MAX: Duration = Duration::from_secs(12 * 3600);
+
+impl CertContext {
+    /// Performs one action. The first failure is written to the record, so that every node can
+    /// report it.
+    pub(super) async fn perform(
+        &self,
+        case: &CertCase<'_>,
+        action: NextAction,
+    ) -> Result<(), String> {
+        let done = match action {
+            NextAction::Rest(_) => Ok(()),
+            NextAction::MakeKey => self.make_key(case).await,
+            NextAction::ShareKey => self.share_key(case).await,
+            NextAction::Enqueue => self.enqueue(case).await,
+            NextAction::Order => self.order(case).await,
+            NextAction::Cancel => self.cancel(case).await,
+            NextAction::Sign => self.sign(case).await,
+            NextAction::Revoke => self.revoke(case).await,
+        };
+        if let (Err(message), None) = (&done, case.last_failure()) {
+            // No retry delay is recorded: the job's own backoff paces these attempts, which cost
+            // the CA nothing.
+            let mut failure = case.failure_entry(message, self.now_ms(), 0);
+            failure.retry_ms = failure.at_ms;
+            self.write(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
+        }
+        done
+    }
+
+    async fn make_key(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let pair = KeyAndChain {
+            key: self.vault.generate(case.spec.key_type).await?,
+            chain: String::new(),
+        };
+        let (key, material) = self.vault.store(case, pair).await?;
+        let entry = Entry::Next(Some(key), material);
+        self.update(&case.slot, |now| now.next_key().is_none().then(|| vec![entry])).await.map(drop)
+    }
+
+    async fn share_key(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let (before, pair) = self.current_certificate(case).await?;
+        let (before, mut issued) = (before.clone(), Box::new(before.clone()));
+        let (key, material) = self.vault.store(case, pair).await?;
+        // Nodes that had the key stay on the list, so that the key gets replaced.
+        issued.key.nodes.extend(key.nodes);
+        let entries = vec![Entry::Issued(issued, material)];
+        let if_same = move |now: &CertCase| (now.record.issued == Some(before)).then_some(entries);
+        self.update(&case.slot, if_same).await.map(drop)
+    }
+
+    async fn enqueue(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let intent = |now: &CertCase| {
+            let key = now.next_key().filter(|_| now.next_action() == NextAction::Enqueue)?;
+            Some(vec![Entry::Order(Some(now.queued_order(key, rand::random())))])
+        };
+        self.update(&case.slot, intent).await.map(drop)
+    }
+
+    async fn cancel(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let close = |now: &CertCase| {
+            let mut order =
+                now.record.order.clone().filter(|_| now.next_action() == NextAction::Cancel)?;
+            order.attempt = None;
+            Some(vec![Entry::Order(Some(order))])
+        };
+        self.update(&case.slot, close).await.map(drop)
+    }
+
+    async fn sign(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let Source::Internal { lifetime, .. } = case.source()? else { return Ok(()) };
+        let authority = case.fleet.catalog.authority()?;
+        let ca_key = match &authority.next_key {
+            Some(sealed) => self.decrypt_secret(AUTHORITY, "next-key", Some(sealed)).await?,
+            None => self.decrypt_secret(AUTHORITY, "key", Some(&authority.key)).await?,
+        };
+        let (key, names) = (self.vault.generate(case.spec.key_type).await?, case.names.as_ref()?);
+        let chain = ca::sign((authority, &ca_key), &key, names, self.now_ms(), lifetime)?;
+        self.commit_issued(case, Chain::checked(&chain, &key)?, key).await
+    }
+
+    /// Commits a new certificate, unless another one was issued in the meantime.
+    pub(super) async fn commit_issued(
+        &self,
+        case: &CertCase<'_>,
+        chain: Chain,
+        key: String,
+    ) -> Result<(), String> {
+        let Chain { leaf, pem, .. } = chain;
+        let until = rfc3339(leaf.until_ms);
+        let what = format!("was issued by {}: serial {}, until {until}", leaf.issuer, leaf.serial);
+        let (key, material) = self.vault.store(case, KeyAndChain { key, chain: pem }).await?;
+        let issued = case.issued_entry(leaf, key, case.source()?, self.now_ms());
+        let replaces = case.record.serial().map(str::to_owned);
+        let taken = case.buckets_of_issuance();
+        let written = self.update(&case.slot, move |now| {
+            let mut entries = vec![Entry::Order(None), Entry::Trouble(None)];
+            if let Source::Acme { directory, .. } = &issued.source {
+                entries.push(Entry::Spent(now.usage_after(directory, taken)));
+            }
+            entries.push(Entry::Issued(issued.into(), material));
+            (now.record.serial() == replaces.as_deref()).then_some(entries)
+        });
+        if written.await? {
+            self.emit_event(&case.slot.name, &what);
+        }
+        Ok(())
+    }
+
+    async fn revoke(&self, case: &CertCase<'_>) -> Result<(), String> {
+        let Some(asked) = case.record.revocation.clone() else { return Ok(()) };
+        let revoking = async {
+            let leaf =
+                x509::certificates(&self.current_certificate(case).await?.1.chain)?.swap_remove(0);
+            let account = issuing_account(case).ok_or("it has no account at a CA".to_owned())?;
+            Ok::<_, OrderError>(self.client(account).await?.revoke(&leaf, asked.reason).await?)
+        };
+        let (outcome, what) = match revoking.await {
+            Ok(()) => (Outcome::Done, format!("was revoked: serial {}", asked.serial)),
+            Err(OrderError::Ca(error)) if error.is_transient() => {
+                return Err(format!("it is not revoked yet: {error}"));
+            }
+            Err(why) => (Outcome::Failed(why.to_string()), format!("was not revoked: {why}")),
+        };
+        self.emit_event(&case.slot.name, &what);
+        // Discard the next key too: an attacker who stole the current one may also have it.
+        let no_next = Entry::Next(None, Default::default());
+        self.write(&case.slot, vec![Entry::Revocation(Revocation { outcome, ..asked }), no_next])
+            .await
+    }
+
+    /// Fetches the CA's renewal window and returns the delay until the next check. If the request
+    /// fails, the last window stays in effect.
+    pub(super) async fn fetch_renewal_window(&self, case: &CertCase<'_>) -> Option<Duration> {
+        let (leaf, account) = (&case.record.issued.as_ref()?.leaf, issuing_account(case)?);
+        let id = leaf.renewal_id.as_ref()?;
+        let least = WINDOW_CHECK_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
+        let paused = || Some(self.fleet().pause_of(account, CaRequestKind::Window)?.0);
+        if let Some(left) = paused() {
+            return Some(left);
+        }
+        let asking =
+            async { Ok::<_, OrderError>(self.client(account).await?.renewal_window(id).await?) };
+        let (range, again) = match asking.await {
+            Ok(Some(suggested)) => suggested,
+            Ok(None) => return Some(WINDOW_CHECK_MAX),
+            Err(error) => {
+                self.record_pause(account, CaRequestKind::Window, &error).await.ok()?;
+                return paused().map(|left| left.max(least));
+            }
+        };
+        let window =
+            Window { serial: leaf.serial.clone(), from_ms: range.start, until_ms: range.end };
+        self.write(&case.slot, vec![Entry::Window(window)]).await.ok()?;
+        Some(again.unwrap_or(WINDOW_CHECK_DEFAULT).clamp(least, WINDOW_CHECK_MAX))
+    }
+
+    /// Returns the current certificate with its key.
+    pub(super) async fn current_certificate<'f>(
+        &self,
+        case: &CertCase<'f>,
+    ) -> Result<(&'f Issued, KeyAndChain), String> {
+        let issued = case.record.issued.as_ref().ok_or("it is not issued yet")?;
+        let pair = self.vault.load(&case.slot, &issued.key).await?;
+        Ok((issued, pair.ok_or("this node does not have its key: `peerage cert renew` makes one")?))
+    }
+}
+
+/// Returns the account that obtained the current certificate. For an imported one, returns the
+/// account that will renew it.
+pub(super) fn issuing_account<'f>(case: &CertCase<'f>) -> Option<&'f str> {
+    match &case.record.issued.as_ref()?.source {
+        Source::Acme { account, .. } => Some(account),
+        Source::Imported => case.spec.account(),
+        Source::Internal { .. } => None,
+    }
+}

@@ -1,0 +1,25 @@
+//! Selects the web UI's certificate by the server name that the client requests (SNI, RFC 6066,
+//! section 3).
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+/// Certificates with their names, in order of preference. The first is served if none matches.
+#[derive(Debug)]
+pub(super) struct SniResolver(pub(super) Vec<(Vec<String>, Arc<CertifiedKey>)>);
+
+impl ResolvesServerCert for SniResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let fits = |name: &String| match (hello.server_name(), name.strip_prefix("*.")) {
+            (Some(asked), Some(domain)) => asked.split_once('.').is_some_and(|it| it.1 == domain),
+            (Some(asked), None) => asked == name,
+            // A client that connects to an IP address sends no name.
+            (None, _) => name.parse::<IpAddr>().is_ok(),
+        };
+        let chosen = self.0.iter().find(|(names, _)| names.iter().any(fits));
+        chosen.or(self.0.first()).map(|(_, key)| key.clone())
+    }
+}

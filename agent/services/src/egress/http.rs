@@ -1,0 +1,119 @@
+//! An HTTP client that opens a new connection for each request.
+
+use std::io::Read as _;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzEncoder;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{CONTENT_ENCODING, HOST, HeaderName, HeaderValue, USER_AGENT};
+use hyper::{Request, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use peerage_types::web_request::WebRequest;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Egress;
+
+impl Egress {
+    /// Sends a request.
+    ///
+    /// # Errors
+    /// The request is malformed, the server is unreachable or untrusted, or the status is not 2xx.
+    pub async fn send_request(&self, request: &WebRequest) -> Result<(), String> {
+        let url: Uri =
+            request.url.parse().map_err(|error| format!("the address is wrong: {error}"))?;
+        let (made, is_secure) = (build_request(request, &url)?, url.scheme_str() == Some("https"));
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        let stream =
+            self.connect(host, url.port_u16().unwrap_or(if is_secure { 443 } else { 80 })).await?;
+        let status = if is_secure {
+            let stream = self.roots.handshake(stream, host, request.is_verified).await;
+            exchange(stream.map_err(|error| format!("TLS with the server failed: {error}"))?, made)
+                .await
+        } else {
+            exchange(stream, made).await
+        };
+        match status {
+            Ok(status) if status.is_success() => Ok(()),
+            Ok(status) => Err(format!("the server answered {status}")),
+            Err(error) => Err(format!("the server gave no answer: {error}")),
+        }
+    }
+}
+
+pub(super) fn build_request(
+    request: &WebRequest,
+    url: &Uri,
+) -> Result<Request<Full<Bytes>>, String> {
+    let authority = url.authority().map_or("", |authority| authority.as_str());
+    if authority.contains('@') {
+        return Err("the address names a user: give the header Authorization instead".to_owned());
+    }
+    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut head = Request::builder()
+        .method(request.method.as_str())
+        .uri(format!("{}{query}", url.path()))
+        .header(HOST, authority)
+        .header(USER_AGENT, concat!("peerage/", env!("CARGO_PKG_VERSION")));
+    let mut body = Vec::new();
+    if request.is_compressed {
+        head = head.header(CONTENT_ENCODING, "gzip");
+        let mut packed = GzEncoder::new(request.body.as_bytes(), Compression::fast());
+        packed.read_to_end(&mut body).map_err(|error| error.to_string())?;
+    } else {
+        body.extend(request.body.as_bytes());
+    }
+    let mut made =
+        head.body(body.into()).map_err(|error| format!("the request is wrong: {error}"))?;
+    for (name, value) in &request.headers {
+        let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+        let (name, value) = header.ok_or("a header has a character that HTTP does not allow")?;
+        made.headers_mut().try_insert(name, value).map_err(|_| "there are too many headers")?;
+    }
+    Ok(made)
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    request: Request<Full<Bytes>>,
+) -> hyper::Result<StatusCode> {
+    Ok(Http::handshake(stream).await?.send(request).await?.status())
+}
+
+/// An HTTP/1.1 client connection. Dropping it closes the connection and ends its response bodies.
+pub struct Http {
+    sender: SendRequest<Full<Bytes>>,
+    _driving: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+impl Http {
+    /// Starts an HTTP/1.1 connection over `stream`.
+    ///
+    /// # Errors
+    /// The stream fails.
+    pub async fn handshake(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> hyper::Result<Self> {
+        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
+        Ok(Self { sender, _driving: AbortOnDropHandle::new(tokio::spawn(driver)) })
+    }
+
+    /// Sends a request and returns once the response headers arrive.
+    ///
+    /// # Errors
+    /// The server closes the connection or does not speak HTTP.
+    pub async fn send(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> hyper::Result<Response<Incoming>> {
+        self.sender.ready().await?;
+        self.sender.send_request(request).await
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+}

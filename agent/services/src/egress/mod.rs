@@ -1,0 +1,147 @@
+//! Outbound clients for external servers: CAs, notification targets and metric servers.
+//!
+//! The addresses come from the settings, so only the status of a response is ever shown, and
+//! redirects are not followed. The caller applies the timeout. Errors are human-readable and never
+//! contain a secret.
+
+mod http;
+mod mail;
+mod session;
+mod tls;
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_rustls::client::TlsStream;
+
+pub use http::Http;
+pub use mail::compose;
+pub use session::Session;
+
+/// Maximum number of concurrent DNS lookups. Each blocks a thread, and the mesh needs threads for
+/// its own lookups.
+const LOOKUPS_MAX: usize = 2;
+
+/// Maximum number of addresses tried per server. Attempts are staggered by `ATTEMPT_DELAY` (RFC
+/// 8305, section 5).
+const ADDRESSES_MAX: usize = 8;
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// A client for connections to external servers. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Egress {
+    lookups: Arc<Semaphore>,
+    roots: Arc<tls::Roots>,
+}
+
+impl Default for Egress {
+    fn default() -> Self {
+        Self { lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), roots: Arc::default() }
+    }
+}
+
+impl Egress {
+    /// Sends a string over a new TCP connection.
+    ///
+    /// # Errors
+    /// The server is unreachable or closes the connection.
+    pub async fn send_text(&self, host: &str, port: u16, text: &str) -> Result<(), String> {
+        let mut stream = self.connect(host, port).await?;
+        stream
+            .write_all(text.as_bytes())
+            .await
+            .map_err(|error| format!("the server hung up: {error}"))
+    }
+
+    /// Sends UDP packets. Delivery is not confirmed.
+    ///
+    /// # Errors
+    /// The local host reports immediately that the server is unreachable.
+    pub async fn send_packets(
+        &self,
+        host: &str,
+        port: u16,
+        packets: &[String],
+    ) -> Result<(), String> {
+        let to = self.resolve(host, port).await?[0];
+        let sending = async {
+            let socket = match to {
+                SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
+                SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
+            };
+            socket.connect(to).await?;
+            for packet in packets {
+                socket.send(packet.as_bytes()).await?;
+            }
+            Ok(())
+        };
+        sending.await.map_err(unreachable_error)
+    }
+
+    /// Performs a TLS handshake without verifying the server's certificate.
+    ///
+    /// # Errors
+    /// The server does not speak TLS.
+    pub async fn handshake_unverified(
+        &self,
+        stream: TcpStream,
+        host: &str,
+    ) -> std::io::Result<TlsStream<TcpStream>> {
+        tls::handshake(stream, host, None).await
+    }
+
+    /// Fetches the DER certificate that a server presents for the SNI name `name`.
+    ///
+    /// # Errors
+    /// The server is unreachable or does not speak TLS.
+    pub async fn fetch_certificate(
+        &self,
+        host: &str,
+        port: u16,
+        name: &str,
+    ) -> Result<Vec<u8>, String> {
+        let stream = self.handshake_unverified(self.connect(host, port).await?, name).await;
+        let stream = stream.map_err(|error| format!("TLS with the server failed: {error}"))?;
+        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        Ok(leaf.ok_or("the server shows no certificate")?.to_vec())
+    }
+
+    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, String> {
+        let attempt = |(nth, address): (u32, SocketAddr)| {
+            Box::pin(async move {
+                sleep(ATTEMPT_DELAY * nth).await;
+                TcpStream::connect(address).await
+            })
+        };
+        let attempts = select_ok((0..).zip(self.resolve(host, port).await?).map(attempt));
+        attempts.await.map(|(stream, _)| stream).map_err(unreachable_error)
+    }
+
+    /// Resolves `host` to at least one address.
+    async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+        if let Ok(ip) = host.parse() {
+            return Ok(vec![SocketAddr::new(ip, port)]);
+        }
+        let (permit, host) = (self.lookups.clone().acquire_owned().await, host.to_owned());
+        let found = spawn_blocking(move || {
+            let _permit = permit;
+            (host, port).to_socket_addrs()
+        });
+        match found.await.map_err(|error| error.to_string())? {
+            Ok(found) if found.len() > 0 => Ok(found.take(ADDRESSES_MAX).collect()),
+            Ok(_) => Err("the name of the server has no address".to_owned()),
+            Err(error) => Err(format!("the name of the server does not resolve: {error}")),
+        }
+    }
+}
+
+fn unreachable_error(error: std::io::Error) -> String {
+    format!("the server cannot be reached: {error}")
+}

@@ -1,0 +1,444 @@
+//! Watches the guests of other nodes while a client on this node is interested in them.
+//!
+//! A query for a node starts a task that long-polls it for changes and ends a minute after the last
+//! query. Responses therefore come from memory, changes arrive immediately, and nothing is sent
+//! while there are no queries.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use peerage_cluster::wire::StreamKind;
+use peerage_model::guests::{
+    Detail, Guest, GuestKey, GuestRpcRequest, GuestRpcResponse, Inventory, Load, QUERY_FANOUT,
+    Update, replica_holders,
+};
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_swim::liveness::{MemberStatus, State};
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::replication::InventoryReplicator;
+use super::rpc::LONG_POLL_TIMEOUT;
+
+/// Typical time between a node falling silent and being declared offline.
+const DETECTION_DELAY: Duration = Duration::from_secs(2);
+
+/// Time for which a node is watched after the last query. The next constant is how long its
+/// inventory is cached after that.
+const LEASE: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(600);
+
+/// Interval between checks for expired leases.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time that a caller waits for nodes that were not being watched.
+const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(1);
+
+/// Maximum number of concurrent first requests. The next constant is how long one request may hold
+/// its permit.
+const CONCURRENT_FIRST_POLLS_MAX: usize = 16;
+const PERMIT_HOLD_MAX: Duration = Duration::from_millis(100);
+
+/// Timeout for a response, in addition to the long-poll wait. The next constant is the timeout for
+/// an inventory replica.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLICA_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Minimum pause after a response. It grows by a second per [`BYTES_PER_SECOND`] received, so that
+/// no peer can keep this node busy.
+const PAUSE: Duration = Duration::from_millis(50);
+const BYTES_PER_SECOND: f64 = 1e6;
+
+/// Backoff for a node that did not respond. It ends early if the node comes back online.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+
+/// The known guests of one node.
+#[derive(Debug, Clone)]
+pub struct NodeGuests {
+    /// The node's inventory.
+    pub inventory: Arc<Inventory>,
+    /// The loads, in the order of the guests. There may be fewer loads than guests.
+    pub loads: Arc<[Load]>,
+    /// Time since the inventory was last known to be current, or `None` if it is current.
+    pub age: Option<Duration>,
+}
+
+pub(super) struct RemoteInventories {
+    node: Arc<Node>,
+    membership: Arc<Membership>,
+    replicator: Arc<InventoryReplicator>,
+    change_count: watch::Sender<u64>,
+    entries: Mutex<BTreeMap<NodeId, RemoteNodeEntry>>,
+    /// Signalled whenever the first attempt for a node finishes.
+    settling: watch::Sender<()>,
+    begun: Notify,
+    cold: Semaphore,
+}
+
+struct RemoteNodeEntry {
+    copy: Option<CachedInventory>,
+    /// Whether the node has responded and would report a change immediately.
+    is_live: bool,
+    last_query: Instant,
+    /// The deadline until which callers wait for the first attempt; `None` once it has finished.
+    awaited: Option<Instant>,
+    /// The task, and whether it was started for an offline node.
+    task: Option<(AbortOnDropHandle<()>, bool)>,
+}
+
+#[derive(Clone)]
+struct CachedInventory {
+    inventory: Arc<Inventory>,
+    digest: u64,
+    loads: Arc<[Load]>,
+    sample: u64,
+    /// When it was last known to be current, in Unix milliseconds.
+    true_ms: u64,
+}
+
+impl RemoteInventories {
+    pub(super) fn new(
+        node: Arc<Node>,
+        membership: Arc<Membership>,
+        replicator: Arc<InventoryReplicator>,
+        change_count: watch::Sender<u64>,
+    ) -> Self {
+        let (entries, settling, begun) = Default::default();
+        Self {
+            node,
+            membership,
+            replicator,
+            change_count,
+            entries,
+            settling,
+            begun,
+            cold: Semaphore::new(CONCURRENT_FIRST_POLLS_MAX),
+        }
+    }
+
+    /// Watches these nodes, and waits until each has responded once or timed out.
+    pub(super) async fn wait_for_first_responses(self: &Arc<Self>, nodes: &[NodeId]) {
+        let (mut settling, latest) =
+            (self.settling.subscribe(), Instant::now() + FIRST_RESPONSE_WAIT);
+        self.watch_nodes(nodes);
+        loop {
+            let until = {
+                let entries = self.lock_entries();
+                nodes.iter().filter_map(|node| entries.get(node)?.awaited).max()
+            };
+            let Some(until) = until else { return };
+            if timeout_at(until.min(latest), settling.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Watches these nodes and returns their cached inventories.
+    pub(super) fn cached(self: &Arc<Self>, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
+        self.watch_nodes(nodes);
+        let (vitals, statuses) =
+            (self.membership.vitals.all().borrow().clone(), self.membership.members.statuses());
+        let (entries, now) = (self.lock_entries(), self.node.now());
+        let seen = |node: &NodeId| {
+            let entry = entries.get(node)?;
+            let copy = entry.copy.clone()?;
+            // Node metadata with the same digest proves that the inventory was still current at
+            // that time.
+            let vital = vitals
+                .get(node)
+                .filter(|it| it.vitals.guests.is_some_and(|it| it.digest == copy.digest));
+            let true_ms = if entry.is_live {
+                self.last_seen_ms(statuses.get(node)).max(copy.true_ms)
+            } else {
+                copy.true_ms
+            };
+            let age = Duration::from_millis(now.wall_ms.saturating_sub(true_ms));
+            let age = vital.map_or(age, |vital| vital.age().min(age));
+            let is_current = entry.is_live && !is_offline(statuses.get(node));
+            Some((
+                *node,
+                NodeGuests {
+                    inventory: copy.inventory,
+                    loads: copy.loads,
+                    age: (!is_current).then_some(age),
+                },
+            ))
+        };
+        nodes.iter().filter_map(seen).collect()
+    }
+
+    pub(super) fn known_inventories(&self) -> Vec<(NodeId, Arc<Inventory>)> {
+        let entries = self.lock_entries();
+        entries
+            .iter()
+            .filter_map(|(node, entry)| Some((*node, entry.copy.as_ref()?.inventory.clone())))
+            .collect()
+    }
+
+    pub(super) async fn detail(&self, node: NodeId, guest: GuestKey) -> Option<Detail> {
+        if is_offline(self.membership.members.status(&node).as_ref()) {
+            return None;
+        }
+        match self.request(node, &GuestRpcRequest::Detail(guest), FIRST_RESPONSE_WAIT).await? {
+            (GuestRpcResponse::Detail(detail), _) => Some(detail.bounded()),
+            _ => None,
+        }
+    }
+
+    /// Queries a watched node again immediately. The next callers wait for its response, as for a
+    /// first one.
+    pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
+        self.update_entry(node, |entry| {
+            if matches!(entry.task, Some((_, false))) {
+                self.spawn(node, entry, false);
+            }
+        });
+    }
+
+    /// Expires leases, and restarts a node's task when the node goes offline or comes back.
+    pub(super) async fn run(self: &Arc<Self>) {
+        let mut statuses = self.membership.members.watch_statuses();
+        loop {
+            if self.lock_entries().is_empty() {
+                self.begun.notified().await;
+            }
+            let _ = timeout(EXPIRY_INTERVAL, statuses.changed()).await;
+            sleep(PAUSE).await;
+            let (statuses, roster) =
+                (statuses.borrow_and_update().clone(), self.membership.roster());
+            self.lock_entries().retain(|node, entry| {
+                let (status, idle) = (statuses.get(node), entry.last_query.elapsed());
+                if idle >= LEASE {
+                    self.mark_stale(entry, status);
+                    entry.task = None;
+                } else if entry
+                    .task
+                    .as_ref()
+                    .is_some_and(|(_, was_away)| *was_away != is_offline(status))
+                {
+                    self.start(*node, entry, status);
+                }
+                idle < LEASE + CACHE_TTL && roster.is_current(node)
+            });
+        }
+    }
+
+    /// Stops all tasks.
+    pub(super) fn stop(&self) {
+        self.lock_entries().clear();
+    }
+
+    fn watch_nodes(self: &Arc<Self>, nodes: &[NodeId]) {
+        let (statuses, now) = (self.membership.members.statuses(), Instant::now());
+        let mut entries = self.lock_entries();
+        for node in nodes.iter().filter(|node| **node != self.membership.me) {
+            let blank = RemoteNodeEntry {
+                copy: None,
+                is_live: false,
+                last_query: now,
+                awaited: None,
+                task: None,
+            };
+            let entry = entries.entry(*node).or_insert(blank);
+            entry.last_query = now;
+            if entry.task.is_none() {
+                self.start(*node, entry, statuses.get(node));
+            }
+        }
+        self.begun.notify_one();
+    }
+
+    fn start(
+        self: &Arc<Self>,
+        node: NodeId,
+        entry: &mut RemoteNodeEntry,
+        status: Option<&MemberStatus>,
+    ) {
+        self.mark_stale(entry, status);
+        self.spawn(node, entry, is_offline(status));
+    }
+
+    /// Replaces a node's task, and makes callers wait for its first attempt.
+    fn spawn(self: &Arc<Self>, node: NodeId, entry: &mut RemoteNodeEntry, is_away: bool) {
+        let task = tokio::spawn(self.clone().poll_loop(node, is_away));
+        entry.task = Some((AbortOnDropHandle::new(task), is_away));
+        entry.awaited = Some(Instant::now() + FIRST_RESPONSE_WAIT);
+    }
+
+    /// Marks a node's inventory as no longer live. It was current until the node was last seen.
+    fn mark_stale(&self, entry: &mut RemoteNodeEntry, status: Option<&MemberStatus>) {
+        if let (true, Some(copy)) = (std::mem::take(&mut entry.is_live), &mut entry.copy) {
+            copy.true_ms = copy.true_ms.max(self.last_seen_ms(status));
+            self.notify_change(&copy.inventory);
+        }
+    }
+
+    async fn poll_loop(self: Arc<Self>, node: NodeId, is_away: bool) {
+        let mut failures = 0;
+        loop {
+            let mut waits = false;
+            while !is_away && let Some(bytes) = self.poll_once(node, waits).await {
+                (waits, failures) = (true, 0);
+                self.finish_first_attempt(node);
+                sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
+            }
+            let status = self.membership.members.status(&node);
+            self.update_entry(node, |entry| self.mark_stale(entry, status.as_ref()));
+            let is_known = self.fetch_from_replicas(node).await.is_some();
+            self.finish_first_attempt(node);
+            sleep(RETRY.wait(if is_away && is_known { u32::MAX } else { failures })).await;
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    /// Polls a node once. Returns the size of the response in bytes.
+    async fn poll_once(&self, node: NodeId, waits: bool) -> Option<usize> {
+        let before = self.lock_entries().get(&node)?.copy.clone();
+        let (digest, sample) =
+            (before.as_ref().map(|it| it.digest), before.as_ref().map_or(0, |it| it.sample));
+        let question = GuestRpcRequest::Look { digest, sample, waits };
+        let mut asking = std::pin::pin!(self.request(
+            node,
+            &question,
+            if waits { LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT }
+        ));
+        let turn = if waits { None } else { self.cold.acquire().await.ok() };
+        let early = timeout(PERMIT_HOLD_MAX, &mut asking).await;
+        drop(turn);
+        let answer = if let Ok(answer) = early { answer } else { asking.await };
+        let (GuestRpcResponse::Seen { digest, update, sample, loads }, bytes) = answer? else {
+            return None;
+        };
+        let inventory = match (update, &before) {
+            (Update::Whole(inventory), _) => Arc::new(inventory.bounded()),
+            (Update::Delta(delta), Some(before)) => Arc::new(before.inventory.with_delta(delta)),
+            (Update::Same, Some(before)) => before.inventory.clone(),
+            _ => return None,
+        };
+        let earlier = |guest: &Guest| {
+            let before = before.as_ref().filter(|_| !guest.state.is_off())?;
+            before.loads.get(before.inventory.position(guest.engine, guest.key())?).copied()
+        };
+        let loads = match loads {
+            Some(loads) => loads.into_iter().take(inventory.guests.len()).collect(),
+            None => {
+                inventory.guests.iter().map(|guest| earlier(guest).unwrap_or_default()).collect()
+            }
+        };
+        let copy =
+            CachedInventory { inventory, digest, loads, sample, true_ms: self.node.now().wall_ms };
+        self.update_entry(node, |entry| {
+            if !entry.is_live || before.is_none_or(|before| before.digest != digest) {
+                self.notify_change(&copy.inventory);
+            }
+            (entry.copy, entry.is_live) = (Some(copy), true);
+        });
+        Some(bytes)
+    }
+
+    /// Queries a node's inventory replicas, and adopts the newest inventory that the node has
+    /// signed.
+    async fn fetch_from_replicas(&self, node: NodeId) -> Option<()> {
+        let (question, me) = (GuestRpcRequest::Recall(node), self.membership.me);
+        let others = replica_holders(
+            node,
+            self.membership.members.alive().into_iter().chain([me]),
+            QUERY_FANOUT,
+        );
+        let asked: FuturesUnordered<_> = others
+            .into_iter()
+            .filter(|it| *it != me)
+            .map(|it| self.request(it, &question, REPLICA_TIMEOUT))
+            .collect();
+        let answers =
+            asked.collect::<Vec<_>>().await.into_iter().filter_map(|answer| match answer? {
+                (GuestRpcResponse::Recalled(kept), _) => kept,
+                _ => None,
+            });
+        let mut all: Vec<_> =
+            answers.chain(self.replicator.get(node)).filter(|(it, _)| it.node == node).collect();
+        all.sort_by_key(|(signed, age_ms)| (std::cmp::Reverse(signed.edition), *age_ms));
+        let opened = all.iter().find_map(|(signed, age)| {
+            Some((signed.open(self.membership.datacenter)?, signed, age))
+        });
+        let (inventory, signed, age_ms) = opened?;
+        let true_ms = self.node.now().wall_ms.saturating_sub(*age_ms);
+        self.update_entry(node, |entry| match &mut entry.copy {
+            Some(copy) if copy.digest == signed.digest => copy.true_ms = copy.true_ms.max(true_ms),
+            Some(copy) if copy.true_ms >= signed.at_ms => {}
+            copy => {
+                self.notify_change(&inventory);
+                let (inventory, digest) = (Arc::new(inventory), signed.digest);
+                *copy = Some(CachedInventory {
+                    inventory,
+                    digest,
+                    loads: Arc::default(),
+                    sample: 0,
+                    true_ms,
+                });
+            }
+        });
+        Some(())
+    }
+
+    async fn request(
+        &self,
+        node: NodeId,
+        question: &GuestRpcRequest,
+        time_limit: Duration,
+    ) -> Option<(GuestRpcResponse, usize)> {
+        let question = question.encode();
+        let answer = timeout(
+            time_limit,
+            self.membership.mesh.dial_and_request(node, StreamKind::Guests, &question),
+        );
+        let answer = answer.await.ok()?.ok()?;
+        Some((GuestRpcResponse::decode(&answer).ok()?, answer.len()))
+    }
+
+    fn finish_first_attempt(&self, node: NodeId) {
+        self.update_entry(node, |entry| {
+            if entry.awaited.take().is_some() {
+                self.settling.send_replace(());
+            }
+        });
+    }
+
+    /// Notifies open web pages of a change. A node without engines affects none.
+    fn notify_change(&self, inventory: &Inventory) {
+        if !inventory.sources.is_empty() {
+            self.change_count.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Returns when a node was last seen, in Unix milliseconds, or 0 if never.
+    fn last_seen_ms(&self, status: Option<&MemberStatus>) -> u64 {
+        let now = self.node.now();
+        // Most members are rarely heard from directly, but their neighbours detect a failure within
+        // seconds.
+        let missed = status.filter(|it| it.was_alive && is_offline(Some(it)));
+        let missed = missed.map(|it| it.since.saturating_sub(DETECTION_DELAY));
+        let heard = status.and_then(|it| it.heard).max(missed);
+        let silent = heard.map(|heard| now.mono.saturating_sub(heard));
+        silent.map_or(0, |silent| now.wall_ms.saturating_sub(silent.as_millis() as u64))
+    }
+
+    fn update_entry(&self, node: NodeId, change: impl FnOnce(&mut RemoteNodeEntry)) {
+        self.lock_entries().get_mut(&node).map(change);
+    }
+
+    fn lock_entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, RemoteNodeEntry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_offline(status: Option<&MemberStatus>) -> bool {
+    status.is_some_and(|status| matches!(status.state, State::Down | State::Left))
+}

@@ -1,0 +1,289 @@
+//! Inventory replication: stores the inventories of a few other nodes, and sends this node's
+//! inventory to its replicas.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use peerage_cluster::wire::StreamKind;
+use peerage_model::guests::{
+    GuestRpcRequest, GuestRpcResponse, HeldInventory, InventoryPlacement, Offer, QUERY_FANOUT,
+    REPLICA_COUNT, SignedInventory, first_wait, replica_holders,
+};
+use peerage_node::membership::Membership;
+use peerage_node::node::Node;
+use peerage_swim::liveness::State;
+use peerage_types::id::NodeId;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::cache::FileCache;
+use super::local::{InventoryStage, LocalGuests};
+
+/// Maximum total size of the inventories stored for other nodes, in bytes.
+const STORED_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Cache file of the stored inventories. It is written [`SAVE_AFTER`] a change, and at most once
+/// per [`SAVE_INTERVAL`].
+const FILE: &str = "kept";
+const SAVE_AFTER: Duration = Duration::from_secs(5);
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Timeout for a replica's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time for which changes are coalesced into one round of offers. The next constant is the maximum
+/// interval between rounds.
+const DEBOUNCE: Duration = Duration::from_millis(500);
+const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct InventoryReplicator {
+    node: Arc<Node>,
+    membership: Arc<Membership>,
+    own: watch::Receiver<LocalGuests>,
+    cache: FileCache,
+    stored: Mutex<BTreeMap<NodeId, StoredInventory>>,
+    /// Whether the stored inventories have changed since the last save.
+    is_unsaved: AtomicBool,
+    unsaved: Notify,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct StoredInventory {
+    inventory: SignedInventory,
+    /// When its node last confirmed that it is current, in Unix milliseconds.
+    true_ms: u64,
+    /// An inventory without guests is not saved, so that an idle agent writes nothing.
+    has_guests: bool,
+}
+
+impl InventoryReplicator {
+    pub(super) fn new(
+        node: Arc<Node>,
+        membership: Arc<Membership>,
+        own: watch::Receiver<LocalGuests>,
+        cache: FileCache,
+    ) -> Self {
+        let (kept, is_unsaved, unsaved) = Default::default();
+        Self { node, membership, own, cache, stored: kept, is_unsaved, unsaved }
+    }
+
+    /// Stores an inventory that a member offers. Returns whether it, or a newer one, is now stored.
+    pub(super) fn store(&self, from: NodeId, inventory: SignedInventory, age_ms: u64) -> bool {
+        let node = inventory.node;
+        if node == self.membership.me || !self.membership.roster().is_current(&node) {
+            return false;
+        }
+        let Some(opened) = inventory.open(self.membership.datacenter) else { return false };
+        let mut kept = self.lock_stored();
+        if from != node
+            && kept.get(&node).is_some_and(|old| old.inventory.edition >= inventory.edition)
+        {
+            return true;
+        }
+        let others = kept.values().filter(|old| old.inventory.node != node);
+        if others.map(|old| old.inventory.size_bytes()).sum::<usize>() + inventory.size_bytes()
+            > STORED_BYTES_MAX
+        {
+            return false;
+        }
+        let (true_ms, has_guests) =
+            (self.node.now().wall_ms.saturating_sub(age_ms), !opened.guests.is_empty());
+        let digest = inventory.digest;
+        let old = kept.insert(node, StoredInventory { inventory, true_ms, has_guests });
+        if old.map_or(has_guests, |old| {
+            old.inventory.digest != digest && (has_guests || old.has_guests)
+        }) {
+            self.mark_unsaved();
+        }
+        true
+    }
+
+    /// Returns whether the inventory with this digest is stored, and resets its age if its own node
+    /// asks.
+    pub(super) fn renew(&self, from: NodeId, node: NodeId, digest: u64) -> bool {
+        let mut kept = self.lock_stored();
+        let Some(kept) = kept.get_mut(&node).filter(|kept| kept.inventory.digest == digest) else {
+            return false;
+        };
+        if from == node {
+            kept.true_ms = self.node.now().wall_ms;
+        }
+        true
+    }
+
+    /// Returns the stored inventory of a node, with its age in milliseconds.
+    pub(super) fn get(&self, node: NodeId) -> Option<(Box<SignedInventory>, u64)> {
+        let StoredInventory { inventory, true_ms, .. } = self.lock_stored().get(&node)?.clone();
+        Some((Box::new(inventory), self.node.now().wall_ms.saturating_sub(true_ms)))
+    }
+
+    /// Offers, prunes and saves inventories for as long as the node is a member.
+    pub(super) async fn run(self: &Arc<Self>) {
+        for kept in self.cache.read::<StoredInventory>(FILE).await {
+            if kept.inventory.open(self.membership.datacenter).is_some() {
+                self.lock_stored().entry(kept.inventory.node).or_insert(kept);
+            }
+        }
+        let saving = async {
+            loop {
+                self.unsaved.notified().await;
+                sleep(SAVE_AFTER).await;
+                self.save().await;
+                sleep(SAVE_INTERVAL).await;
+            }
+        };
+        tokio::join!(self.run_offers(), saving);
+    }
+
+    /// Saves the stored inventories if they have changed.
+    pub(super) async fn save(&self) {
+        if self.is_unsaved.swap(false, Ordering::Relaxed) {
+            let kept =
+                self.lock_stored().values().filter(|kept| kept.has_guests).cloned().collect();
+            self.cache.write::<StoredInventory>(FILE, kept).await;
+        }
+    }
+
+    /// Sends this node's inventory to its replicas immediately.
+    pub(super) async fn push_own(&self) {
+        let own = self.own.borrow().clone();
+        let holding = HeldInventory { node: self.membership.me, digest: own.summary.digest };
+        let handing = async |to| {
+            if self.offer(Offer { to, holding, is_whole: false }).await == Some(false) {
+                self.offer(Offer { to, holding, is_whole: true }).await;
+            }
+        };
+        if own.stage == InventoryStage::Complete && !own.inventory.sources.is_empty() {
+            join_all(
+                replica_holders(holding.node, self.online_members().into_keys(), REPLICA_COUNT)
+                    .into_iter()
+                    .map(handing),
+            )
+            .await;
+        }
+    }
+
+    async fn run_offers(self: &Arc<Self>) {
+        let (me, mut own) = (self.membership.me, self.own.clone());
+        let wait = first_wait(self.membership.roster().others(me).count(), &mut rand::rng());
+        sleep(wait).await;
+        // Every liveness change produces an event.
+        let mut events = self.node.events().watch_count();
+        let (mut keeping, mut in_flight) = (InventoryPlacement::new(me), JoinSet::new());
+        loop {
+            let (now, alive) = (self.node.now().mono, self.online_members());
+            self.prune(&alive);
+            let of_own = |own: &LocalGuests| {
+                (own.stage == InventoryStage::Complete)
+                    .then_some(HeldInventory { node: me, digest: own.summary.digest })
+            };
+            let held = of_own(&own.borrow());
+            let holding = |kept: &StoredInventory| HeldInventory {
+                node: kept.inventory.node,
+                digest: kept.inventory.digest,
+            };
+            let holdings: Vec<HeldInventory> =
+                self.lock_stored().values().map(holding).chain(held).collect();
+            for offer in keeping.offers(now, &holdings, &alive) {
+                let keeper = self.clone();
+                in_flight.spawn(async move { (offer, keeper.offer(offer).await) });
+            }
+            let wait = keeping
+                .deadline()
+                .map_or(ROUND_INTERVAL_MAX, |at| at.saturating_sub(now).min(ROUND_INTERVAL_MAX));
+            tokio::select! {
+                () = sleep(wait) => {}
+                Ok(()) = events.changed() => {}
+                true = async { own.wait_for(|own| of_own(own) != held).await.is_ok() } => {}
+                Some(Ok((offer, keeps))) = in_flight.join_next() => {
+                    keeping.on_offer_result(self.node.now().mono, offer, keeps);
+                    continue;
+                }
+            }
+            sleep(DEBOUNCE).await;
+            events.mark_unchanged();
+        }
+    }
+
+    /// Sends one offer. Returns whether the replica now has the inventory, or `None` if it does not
+    /// respond.
+    async fn offer(
+        &self,
+        Offer { to, holding: HeldInventory { node, digest }, is_whole }: Offer,
+    ) -> Option<bool> {
+        let request = match is_whole {
+            true => {
+                let (inventory, age_ms) = if node == self.membership.me {
+                    (self.sign_own_inventory(), 0)
+                } else {
+                    self.get(node)?
+                };
+                GuestRpcRequest::Keep { inventory, age_ms }
+            }
+            false => GuestRpcRequest::Renew { node, digest },
+        };
+        let request = request.encode();
+        let answer = timeout(
+            RESPONSE_TIMEOUT,
+            self.membership.mesh.dial_and_request(to, StreamKind::Guests, &request),
+        );
+        match GuestRpcResponse::decode(&answer.await.ok()?.ok()?).ok()? {
+            GuestRpcResponse::Keeps(keeps) => Some(keeps),
+            _ => None,
+        }
+    }
+
+    fn sign_own_inventory(&self) -> Box<SignedInventory> {
+        let (now, inventory) = (self.node.now(), self.own.borrow().inventory.clone());
+        let edition = (self.node.boot(), now.mono.as_micros() as u64);
+        Box::new(SignedInventory::new(
+            self.node.key(),
+            self.membership.datacenter,
+            edition,
+            now.wall_ms,
+            &inventory,
+        ))
+    }
+
+    /// Drops the inventories of former members, and of online nodes that now have other replicas.
+    fn prune(&self, alive: &BTreeMap<NodeId, u64>) {
+        let (roster, me) = (self.membership.roster(), self.membership.me);
+        self.lock_stored().retain(|node, kept| {
+            let is_keeper = || {
+                replica_holders(*node, alive.keys().copied().chain([me]), QUERY_FANOUT)
+                    .contains(&me)
+            };
+            let stays = roster.is_current(node) && (!alive.contains_key(node) || is_keeper());
+            if !stays && kept.has_guests {
+                self.mark_unsaved();
+            }
+            stays
+        });
+    }
+
+    /// Returns the other online members with their boot numbers. Suspected members count, because a
+    /// suspicion resolves within seconds and should not move replicas.
+    fn online_members(&self) -> BTreeMap<NodeId, u64> {
+        let (standings, roster) = (self.membership.members.statuses(), self.membership.roster());
+        let alive =
+            standings.iter().filter(|(_, it)| matches!(it.state, State::Alive | State::Suspect));
+        alive
+            .filter(|(node, _)| roster.is_current(node))
+            .map(|(node, it)| (*node, it.boot.unwrap_or(0)))
+            .collect()
+    }
+
+    fn mark_unsaved(&self) {
+        self.is_unsaved.store(true, Ordering::Relaxed);
+        self.unsaved.notify_one();
+    }
+
+    fn lock_stored(&self) -> MutexGuard<'_, BTreeMap<NodeId, StoredInventory>> {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

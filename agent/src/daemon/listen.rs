@@ -1,0 +1,125 @@
+//! Binds the sockets of the mesh and the web UI, and explains failures.
+
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+
+use peerage_proto::links::canonical;
+
+use tracing::warn;
+
+use crate::api::WebStatus;
+use crate::certs::WebCertificate;
+use crate::host::config::{Listen, WebConfig};
+use crate::http::{self, Web};
+use crate::mesh::Underlay;
+use crate::node::META_PORT;
+use crate::store::RecoveredState;
+
+/// Binds the mesh's socket. With port 0, the previous port is tried first, since other nodes look
+/// for the agent there.
+pub(super) fn bind(listen: Listen, image: &RecoveredState) -> anyhow::Result<Underlay> {
+    let port = image.meta.get(META_PORT).and_then(|port| port.as_slice().try_into().ok());
+    let mut candidates = listen.candidates();
+    if let (Some(port), Listen::At(address)) = (port.map(u16::from_be_bytes), listen)
+        && address.port() == 0
+    {
+        candidates.insert(0, (address.ip(), port).into());
+    }
+    let mut failure = None;
+    for address in candidates {
+        match Underlay::bind(address) {
+            Ok(underlay) => return Ok(underlay),
+            Err(error) => {
+                let words = bind_error_message(canonical(address), &error);
+                let error = anyhow::Error::new(error).context(words);
+                failure.get_or_insert(error);
+            }
+        }
+    }
+    Err(failure.unwrap_or_else(|| anyhow::anyhow!("there is no address to listen on")))
+}
+
+/// Binds the port of the web UI. If that fails, the agent runs without it.
+pub(super) async fn bind_web(
+    config: &WebConfig,
+    listen: Listen,
+    mesh: SocketAddr,
+    certificate: WebCertificate,
+) -> (WebStatus, Option<Web>) {
+    let Some(address) = config.listen.address(listen, mesh) else {
+        return (WebStatus::Off, None);
+    };
+    let bound = http::bind_web(address).await;
+    let bound = bound.and_then(|listener| match listener.local_addr() {
+        Ok(address) => Ok((listener, address)),
+        Err(error) => Err(error.to_string()),
+    });
+    match bound {
+        Ok((listener, address)) => {
+            if config.certificate.is_some()
+                && let Err(error) = certificate.current().await
+            {
+                warn!("the web UI is not served until this is fixed: {error}");
+            }
+            let standing = WebStatus::Serving { address, certificate: certificate.clone() };
+            let proxies = config.trusted_proxies.iter().map(|proxy| proxy.to_canonical()).collect();
+            (standing, Some(Web { listener, certificate, proxies }))
+        }
+        Err(why) => {
+            warn!("the web UI is not served: {why}");
+            (WebStatus::Failed(why), None)
+        }
+    }
+}
+
+/// Explains why the mesh's socket cannot be bound, and what to do.
+fn bind_error_message(address: SocketAddr, error: &io::Error) -> String {
+    let why = match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            "is another agent running? (--listen ADDR:PORT takes another)".to_owned()
+        }
+        io::ErrorKind::AddrNotAvailable if !address.ip().is_unspecified() => {
+            let (ip, all) =
+                (address.ip(), SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())));
+            format!(
+                "this host has no address {ip} (yet); `ip addr` shows what it has, and --listen \
+                 {all} takes all addresses, also those that come later"
+            )
+        }
+        _ => "--listen ADDR:PORT selects another address".to_owned(),
+    };
+    format!("cannot listen on UDP {address}: {why}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn port_zero_reuses_the_previous_port_if_free() {
+        let other = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let former = other.local_addr().unwrap().port();
+        let mut image = RecoveredState::default();
+        image.meta.insert(META_PORT.into(), former.to_be_bytes().to_vec());
+        let port_at = |any: &str| {
+            let underlay = bind(Listen::At(any.parse().unwrap()), &image).unwrap();
+            underlay.local_address().unwrap().port()
+        };
+        assert_eq!(port_at("127.0.0.2:0"), former);
+        assert_ne!(port_at("127.0.0.1:0"), former);
+    }
+
+    #[test]
+    fn bind_errors_are_distinguished() {
+        let message = |address: &str, kind: io::ErrorKind| {
+            bind_error_message(canonical(address.parse().unwrap()), &kind.into())
+        };
+        let taken = message("[::]:4747", io::ErrorKind::AddrInUse);
+        assert!(taken.contains("another agent") && taken.contains("[::]:4747"), "{taken}");
+        let missing = message("[::ffff:10.0.0.9]:4747", io::ErrorKind::AddrNotAvailable);
+        assert!(missing.contains("UDP 10.0.0.9:4747"), "{missing}");
+        assert!(missing.contains("no address 10.0.0.9 (yet)"), "{missing}");
+        let forbidden = message("0.0.0.0:47", io::ErrorKind::PermissionDenied);
+        assert!(forbidden.contains("--listen") && !forbidden.contains("another agent"));
+    }
+}

@@ -1,0 +1,136 @@
+//! Re-executes this program. The process stays the same, so its supervisor sees no restart, and the
+//! kernel releases all its locks, ports and files.
+//!
+//! Every user of a host can read the arguments of a running process. So Join Information given with
+//! `--join` is passed on through stdin, from an anonymous memory file, and the argument becomes
+//! `--join -`. It is visible only until the re-exec.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::fs::{MemfdFlags, memfd_create};
+
+/// The option that takes Join Information.
+const JOIN: &str = "--join";
+
+/// The option value that means "read it from stdin".
+pub const ON_STDIN: &str = "-";
+
+/// Maximum size of Join Information on stdin, in bytes.
+const TOKEN_BYTES_MAX: u64 = 64 * 1024;
+
+/// Returns a command that runs this program with the same arguments.
+pub fn reexec_command() -> Command {
+    self_command(std::env::args_os())
+}
+
+/// Returns a command that runs this program with the same arguments, except that the file `named`
+/// is passed on stdin and `--yes` is added.
+pub fn reexec_command_with_file(named: &Path, file: File) -> Command {
+    let mut arguments: Vec<OsString> = std::env::args_os().collect();
+    if let Some(at) = arguments.iter().rposition(|argument| argument == named.as_os_str()) {
+        arguments[at] = ON_STDIN.into();
+    }
+    if !arguments.iter().any(|argument| argument == "--yes" || argument == "-y") {
+        arguments.push("--yes".into());
+    }
+    let mut again = self_command(arguments.into_iter());
+    again.stdin(file);
+    again
+}
+
+/// Re-executes this program. If the arguments contain a token, `token` is passed on stdin instead.
+/// Returns only on failure, in which case nothing has changed.
+pub fn reexec_with_token(token: &str) -> io::Error {
+    let arguments: Vec<OsString> = std::env::args_os().collect();
+    let mut command = self_command(without_token(&arguments).into_iter());
+    // A token from the environment is inherited unchanged.
+    if arguments.iter().any(|argument| is_join(argument)) {
+        match memory_file(token) {
+            Ok(memory) => command.stdin(memory),
+            Err(error) => return error,
+        };
+    }
+    command.exec()
+}
+
+/// Reads the token from stdin, then redirects stdin to `/dev/null` so that no child process
+/// inherits it.
+///
+/// # Errors
+/// If stdin cannot be read or redirected.
+pub fn read_token_from_stdin() -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    io::stdin().lock().take(TOKEN_BYTES_MAX).read_to_end(&mut bytes)?;
+    rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
+    Ok(bytes)
+}
+
+fn self_command(mut arguments: impl Iterator<Item = OsString>) -> Command {
+    let mut again = Command::new("/proc/self/exe");
+    again.arg0(arguments.next().unwrap_or_else(|| "peerage".into())).args(arguments);
+    again
+}
+
+/// Returns an in-memory file that contains `text`.
+fn memory_file(text: &str) -> io::Result<File> {
+    let mut memory = File::from(memfd_create("peerage", MemfdFlags::CLOEXEC)?);
+    memory.write_all(text.as_bytes())?;
+    memory.rewind()?;
+    Ok(memory)
+}
+
+/// Returns the arguments with the token replaced by [`ON_STDIN`].
+fn without_token(arguments: &[OsString]) -> Vec<OsString> {
+    let mut is_token = false;
+    let without = |argument: &OsString| {
+        let before = std::mem::replace(&mut is_token, argument == JOIN);
+        match value_of_join(argument) {
+            _ if before => ON_STDIN.into(),
+            Some(_) => OsString::from_vec([JOIN.as_bytes(), b"=", ON_STDIN.as_bytes()].concat()),
+            None => argument.clone(),
+        }
+    };
+    arguments.iter().map(without).collect()
+}
+
+fn is_join(argument: &OsStr) -> bool {
+    argument == JOIN || value_of_join(argument).is_some()
+}
+
+/// Returns the token in `--join=TOKEN`.
+fn value_of_join(argument: &OsStr) -> Option<&[u8]> {
+    argument.as_bytes().strip_prefix(JOIN.as_bytes())?.strip_prefix(b"=")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_token_is_removed_from_the_arguments() {
+        for (given, left) in [
+            ("agent --join T --name n", "agent --join - --name n"),
+            ("agent --name n --join T", "agent --name n --join -"),
+            ("agent --join=T", "agent --join=-"),
+            ("agent --join-file T", "agent --join-file T"),
+            ("agent --join - --name n", "agent --join - --name n"),
+            ("agent", "agent"),
+        ] {
+            let words: Vec<OsString> = given.split(' ').map(Into::into).collect();
+            assert_eq!(without_token(&words).join(OsStr::new(" ")), left, "{given}");
+        }
+    }
+
+    #[test]
+    fn memory_file_is_read_from_the_start() {
+        let mut text = String::new();
+        memory_file("peerage1-x").unwrap().read_to_string(&mut text).unwrap();
+        assert_eq!(text, "peerage1-x");
+    }
+}

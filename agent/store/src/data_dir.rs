@@ -1,0 +1,314 @@
+//! Opens the data directory and checks that its key and journal belong together.
+//!
+//! Three files identify the node: `node.key`, the journal (its header and first record), and
+//! `node.about`. The journal is authoritative. Startup fails if the key is missing, damaged or
+//! another node's, or if the journal is missing or another node's. A lost file is never mistaken
+//! for a new directory: the host would become a different node, or a member whose acknowledged
+//! changes no other member accepts.
+//!
+//! In a new directory, the agent writes the key under a temporary name, then the journal, and then
+//! renames the key to `node.key`. The presence of either file therefore proves that the other
+//! existed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
+use tracing::warn;
+
+use super::journal::{self, Journal};
+use super::key::{self, KeyFile, NewKey};
+use super::node_info::{self, NodeInfoFile, NodeInfoState};
+use super::owner::{self, RecoveredCluster};
+use super::{Backup, Folder, RecoveredState, Store, StoreError, archive, backup, files};
+
+/// An opened data directory with a matching key and journal.
+#[derive(Debug)]
+pub struct DataDir {
+    /// The node's key.
+    pub key: Keypair,
+    /// The journal, running on its own thread.
+    pub store: Store,
+    /// The state recovered from the journal, including any damage.
+    pub image: RecoveredState,
+    /// The contents of `node.about`; `None` if the file is missing, damaged or another node's.
+    pub about: Option<NodeInfoFile>,
+    /// Whether the journal was truncated and lost acknowledged commits.
+    pub is_behind: bool,
+    /// The directory's path.
+    folder: PathBuf,
+}
+
+/// The node data that [`DataDir::archive_node`] archived, and its new location.
+#[derive(Debug)]
+pub struct ArchivedNodeData {
+    /// The node that the directory belonged to, if that could be read.
+    pub was: Option<NodeId>,
+    /// The backup directory that holds the moved files.
+    pub backup: PathBuf,
+    /// The new path of the key file, if there was one.
+    pub key: Option<PathBuf>,
+    /// The journal's contents, if they could be read.
+    pub image: Option<RecoveredState>,
+}
+
+impl DataDir {
+    /// Opens a data directory, creating a new node if it is empty. Blocks while reading, so call it
+    /// only at startup.
+    ///
+    /// # Errors
+    /// [`StoreError`]; the existing key and journal are preserved. Damage is not an error as long
+    /// as the directory's node is certain, and is reported in the recovered state.
+    pub fn open(folder: Arc<Folder>) -> Result<Self, StoreError> {
+        let path = folder.path().to_owned();
+        let about = NodeInfoFile::read(&path)?;
+        let key = KeyFile::read(&path.join(key::NAME))?;
+        let has_journal = exists(&path.join(journal::NAME))?;
+        if key.is_missing() && !has_journal && about == NodeInfoState::Missing {
+            init_node(&folder)?;
+            return Self::open(folder);
+        }
+        if let KeyFile::Legacy = key {
+            return Err(StoreError::unsupported_format(&path, path.join(key::NAME), 1));
+        }
+        if !has_journal {
+            return Err(missing_journal_error(&path, &key, &about));
+        }
+        let journal = Journal::open(folder);
+        let (mut journal, image) =
+            journal.map_err(|e| e.with_owner(owner::describe_owner(None, id_of(&key), &about)))?;
+        if journal.owner().is_none()
+            && let Some(node) = infer_owner(&image, &key, &about)
+        {
+            journal.set_owner(node);
+        }
+        let key = matching_key(&path, key, &journal, &image, &about)?;
+        let about = match about {
+            NodeInfoState::Intact(about) if about.node == key.node_id() => Some(about),
+            NodeInfoState::Missing => None,
+            NodeInfoState::Intact(_) | NodeInfoState::Damaged => {
+                let file = path.join(node_info::NAME);
+                let what = "is damaged or belongs to another node; it is rewritten from the key and the \
+                     journal";
+                warn!("{} {what}", file.display());
+                None
+            }
+        };
+        let commits = journal.commits();
+        let is_behind =
+            journal.is_truncated() || about.as_ref().is_some_and(|a| a.commit > commits);
+        warn_if_torn(&journal, &image, is_behind);
+        backup::remove_temp_dirs(&path);
+        let store = Store::start(journal, path.join(archive::BACKUPS))?;
+        Ok(Self { key, store, image, about, is_behind, folder: path })
+    }
+
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Returns the contents of the readable backups, newest first.
+    pub fn backups(&self) -> impl Iterator<Item = RecoveredState> + use<> {
+        archive::load_backups(&self.folder.join(archive::BACKUPS))
+    }
+
+    /// Returns the error that aborts startup because too little of the journal survives.
+    pub fn data_loss_error(&self, what: &str) -> StoreError {
+        let journal = self.folder.join(journal::NAME);
+        let about = self.about.clone().map_or(NodeInfoState::Missing, NodeInfoState::Intact);
+        let whose = owner::describe_owner(Some(&self.image), Some(self.key.node_id()), &about);
+        let what = format!("{} is damaged: {what}", journal.display());
+        StoreError::inconsistent(&self.folder, what, RESTORE_JOURNAL_HINT).with_owner(whose)
+    }
+
+    /// Moves all of the node's files into a backup called `name`, whatever their state. The key
+    /// file stays in the directory under a new name. A crash may leave some files in place; the
+    /// next call moves them.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn archive_node(folder: &Arc<Folder>, name: &str) -> Result<ArchivedNodeData, StoreError> {
+        let path = folder.path();
+        let about = NodeInfoFile::read(path).ok();
+        let key = KeyFile::read(&path.join(key::NAME)).unwrap_or(KeyFile::Damaged);
+        let journal = Journal::open(folder.clone()).ok();
+        let (image, owner) = journal.map(|(journal, image)| (image, journal.owner())).unzip();
+        let of_about = about.and_then(|about| match about {
+            NodeInfoState::Intact(about) => Some(about.node),
+            _ => None,
+        });
+        let was = owner.flatten().or(of_about).or(id_of(&key));
+        let files = [
+            journal::NAME,
+            journal::TEMP_NAME,
+            journal::DAMAGED,
+            journal::TORN,
+            node_info::NAME,
+            node_info::TEMP_NAME,
+            key::PENDING_NAME,
+        ];
+        let backup = archive::move_to_backup(path, name, &files)?;
+        let place = path.join(key::NAME);
+        if exists(&place)? {
+            // The backup needs the key too. A hard link takes no space on a disk that may be full.
+            let copied = fs::symlink_metadata(&place).and_then(|found| match found.is_file() {
+                true => fs::hard_link(&place, backup.join(key::NAME))
+                    .or_else(|_| fs::copy(&place, backup.join(key::NAME)).map(drop)),
+                false => Ok(()),
+            });
+            copied.map_err(|e| StoreError::io("copy", &place, &e))?;
+        }
+        Ok(ArchivedNodeData { was, backup, key: key::archive_current(path)?, image })
+    }
+
+    /// Restores the backup's node, including its key, into the data directory. Existing data is
+    /// archived under `name` and returned. `beside` is added to the metadata.
+    ///
+    /// # Errors
+    /// [`StoreError`]. If the new files could not be written, the directory is unchanged. If they
+    /// could not be moved into place, the old data may already be archived, and the call can be
+    /// retried.
+    ///
+    /// # Panics
+    /// If the backup has no key.
+    pub fn restore_identity(
+        folder: &Arc<Folder>,
+        name: &str,
+        backup: &Backup,
+        beside: &BTreeMap<String, Vec<u8>>,
+    ) -> Result<Option<ArchivedNodeData>, StoreError> {
+        let path = folder.path();
+        let mut has_existing = false;
+        for file in [key::NAME, key::PENDING_NAME, journal::NAME, node_info::NAME] {
+            has_existing |= exists(&path.join(file))?;
+        }
+        let staged = backup.stage_restore(path, beside)?;
+        let aside = has_existing.then(|| Self::archive_node(folder, name)).transpose()?;
+        staged.publish()?;
+        Ok(aside)
+    }
+}
+
+const RESTORE_JOURNAL_HINT: &str = "Bring the journal back from a backup of this host";
+const RESTORE_KEY_HINT: &str = "Bring node.key back from a backup of this host";
+
+/// Initializes a new node in an empty data directory.
+fn init_node(folder: &Folder) -> Result<(), StoreError> {
+    let new = NewKey::prepare(folder.path())?;
+    Journal::create(folder, &new.node_id())?;
+    new.publish().map(drop)
+}
+
+/// Returns the key of the journal's owner. Completes a key change that a crash interrupted.
+fn matching_key(
+    path: &Path,
+    found: KeyFile,
+    journal: &Journal,
+    image: &RecoveredState,
+    about: &NodeInfoState,
+) -> Result<Keypair, StoreError> {
+    let whose = |owner| owner::describe_owner(Some(image), owner, about);
+    let file = path.join(key::NAME);
+    let Some(owner) = journal.owner() else {
+        let what = "it no longer identifies its node, and nothing else in the directory does";
+        return Err(journal.damaged_error(what).with_owner(whose(id_of(&found))));
+    };
+    let fresh = path.join(key::PENDING_NAME);
+    if let Some(key) = found.key_of(&owner) {
+        files::remove(&fresh).map_err(|e| StoreError::io("remove", &fresh, &e))?;
+        return Ok(key.clone());
+    }
+    if let Some(key) = KeyFile::read(&fresh)?.key_of(&owner) {
+        warn!(node = %owner.short(), "a change of this host's key was interrupted, and is completed now");
+        key::publish(path)?;
+        return Ok(key.clone());
+    }
+    let of_key = id_of(&found);
+    if let (NodeInfoState::Intact(about), Some(node)) = (about, of_key)
+        && about.node == node
+    {
+        let what = format!(
+            "{} is another node's ({}): node.key and node.about beside it are those of {}",
+            path.join(journal::NAME).display(),
+            owner.short(),
+            node.short()
+        );
+        return Err(StoreError::inconsistent(path, what, RESTORE_JOURNAL_HINT).with_owner(
+            owner::describe_owner(None, of_key, &NodeInfoState::Intact(about.clone())),
+        ));
+    }
+    let what = match &found {
+        KeyFile::Missing => format!("{} is missing, and the journal is there", file.display()),
+        KeyFile::Intact(key) => format!(
+            "{} and the journal beside it belong to different nodes: the key makes {}, the journal is \
+             that of {}",
+            file.display(),
+            key.node_id().short(),
+            owner.short()
+        ),
+        _ => format!("{} is damaged: its checksum does not hold", file.display()),
+    };
+    Err(StoreError::inconsistent(path, what, RESTORE_KEY_HINT).with_owner(whose(Some(owner))))
+}
+
+fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> StoreError {
+    let whose = owner::describe_owner(None, id_of(key), about);
+    let journal = path.join(journal::NAME);
+    let (what, bring) = match key {
+        KeyFile::Missing => (
+            format!("node.key and the journal are missing in {}, and were there", path.display()),
+            "Bring both back from a backup of this host",
+        ),
+        KeyFile::Damaged => (
+            format!("{} is missing, and node.key beside it is damaged", journal.display()),
+            "Bring both back from a backup of this host",
+        ),
+        _ => (
+            format!("{} is missing, and node.key had one", journal.display()),
+            RESTORE_JOURNAL_HINT,
+        ),
+    };
+    StoreError::inconsistent(path, what, bring).with_owner(whose)
+}
+
+/// Infers the owner of a journal whose owner record is lost: the key's node, if `node.about` or the
+/// signed changes confirm it.
+fn infer_owner(image: &RecoveredState, key: &KeyFile, about: &NodeInfoState) -> Option<NodeId> {
+    let KeyFile::Intact(key) = key else { return None };
+    let node = key.node_id();
+    let by_about = matches!(about, NodeInfoState::Intact(about) if about.node == node);
+    let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
+    let by_changes =
+        || RecoveredCluster::all(image, key, now).iter().any(|t| t.roster.is_current(&node));
+    (by_about || by_changes()).then_some(node)
+}
+
+fn id_of(key: &KeyFile) -> Option<NodeId> {
+    match key {
+        KeyFile::Intact(key) => Some(key.node_id()),
+        _ => None,
+    }
+}
+
+fn exists(path: &Path) -> Result<bool, StoreError> {
+    files::exists(path).map_err(|e| StoreError::io("look at", path, &e))
+}
+
+/// Warns about an incomplete commit at the end of the journal, unless the journal is known to have
+/// lost acknowledged commits.
+fn warn_if_torn(journal: &Journal, image: &RecoveredState, is_behind: bool) {
+    let (torn, changes) = (journal.torn_bytes(), image.changes.len());
+    if torn > 0 && !is_behind {
+        warn!(
+            "the last {torn} bytes of the journal are an incomplete commit, and are kept as \
+             journal.torn; {changes} changes are left. After a power failure or a crash, that \
+             commit was never acknowledged and nothing is missing; otherwise the disk lost it, and \
+             it is recovered from the other members"
+        );
+    }
+}

@@ -1,0 +1,88 @@
+//! Tracks the size of the journal's live records on every commit. Deleted and overwritten records
+//! take space that compaction reclaims.
+
+use std::collections::{BTreeMap, HashMap};
+use std::mem;
+
+use peerage_crdt::{Dot, StoreOp, Writer};
+
+use super::Write;
+use super::record::HEAD_AND_KEY_MAX;
+use super::replay::JournalContents;
+
+/// The sizes of the live records. Invariant: `bytes` is their sum.
+#[derive(Debug, Default)]
+pub(super) struct LiveBytes {
+    changes: ChangeSizes,
+    meta: HashMap<String, u64>,
+    /// The size of the last full GC watermark record. Later incremental GC records count as
+    /// reclaimable.
+    floor: u64,
+    bytes: u64,
+}
+
+/// The size of each change, grouped by writer: there are many changes but few writers, so each id
+/// is stored once.
+#[derive(Debug, Default)]
+struct ChangeSizes(BTreeMap<Writer, BTreeMap<u64, u32>>);
+
+impl ChangeSizes {
+    fn insert(&mut self, dot: Dot, size: u64) -> Option<u64> {
+        let size = u32::try_from(size).expect("a value is bounded by VALUE_BYTES_MAX");
+        self.0.entry(dot.writer).or_default().insert(dot.seq, size).map(u64::from)
+    }
+
+    fn remove(&mut self, dot: &Dot) -> Option<u64> {
+        self.0.get_mut(&dot.writer)?.remove(&dot.seq).map(u64::from)
+    }
+
+    fn sum(&self) -> u64 {
+        self.0.values().flat_map(BTreeMap::values).copied().map(u64::from).sum()
+    }
+}
+
+impl LiveBytes {
+    /// Computes the live sizes from scanned contents. `len` returns the length of a value.
+    pub(super) fn of<V>(contents: &JournalContents<V>, len: impl Fn(&V) -> usize) -> Self {
+        let size = |value: &V| (HEAD_AND_KEY_MAX + len(value)) as u64;
+        let mut changes = ChangeSizes::default();
+        for (dot, value) in &contents.changes {
+            changes.insert(*dot, size(value));
+        }
+        let meta: HashMap<_, _> =
+            contents.meta.iter().map(|(name, value)| (name.clone(), size(value))).collect();
+        let floor = contents.watermark_record().map_or(0, size);
+        let bytes = changes.sum() + meta.values().sum::<u64>() + floor;
+        Self { changes, meta, floor, bytes }
+    }
+
+    /// Accounts for a committed write.
+    pub(super) fn record_write(&mut self, write: &Write) {
+        let size = |len: usize| (HEAD_AND_KEY_MAX + len) as u64;
+        let mut put = |dot: Dot, len: usize| (size(len), self.changes.insert(dot, size(len)));
+        let (added, gone) = match write {
+            Write::Replica(StoreOp::Put(change)) => put(change.dot, change.size_bytes()),
+            Write::Replica(StoreOp::Forget(dot)) => (0, self.changes.remove(dot)),
+            Write::Replica(StoreOp::Seen(..) | StoreOp::Tally(_) | StoreOp::Cut(_))
+            | Write::Mended => (0, None),
+            Write::Replica(StoreOp::Floor(floor)) => {
+                let size = size(floor.encode().len());
+                (size, Some(std::mem::replace(&mut self.floor, size)))
+            }
+            Write::Meta { name, value } => {
+                let size = size(value.len());
+                (size, self.meta.insert((*name).to_owned(), size))
+            }
+            Write::MetaDelete { name } => (0, self.meta.remove(*name)),
+            Write::ClearReplica => {
+                (0, Some(mem::take(&mut self.changes).sum() + mem::take(&mut self.floor)))
+            }
+        };
+        self.bytes = self.bytes + added - gone.unwrap_or(0);
+    }
+
+    /// Returns the total size of the live records, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}

@@ -1,0 +1,85 @@
+//! Identifies the node that owns a data directory, from `node.about` or from the signed changes in
+//! the journal.
+
+use std::collections::BTreeMap;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Limits, Replica, SignedChange, VersionVector};
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+use peerage_types::time::Now;
+
+use super::node_info::{NodeInfoFile, NodeInfoState};
+use super::{Label, RecoveredState};
+
+/// The state of one cluster, reconstructed from the changes in a data directory.
+#[derive(Debug)]
+pub struct RecoveredCluster {
+    /// The cluster's surviving changes.
+    pub replica: Replica,
+    /// The cluster's members, as far as those changes name them.
+    pub roster: Roster,
+}
+
+impl RecoveredCluster {
+    /// Reconstructs the state of each cluster that has changes in `image`.
+    pub fn all(image: &RecoveredState, key: &Keypair, now: Now) -> Vec<Self> {
+        let mut by_datacenter: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let changes =
+            image.changes.iter().filter_map(|b| SignedChange::decode_trusted(b.clone()).ok());
+        for change in changes {
+            by_datacenter.entry(change.datacenter).or_default().push(change);
+        }
+        let trace = |(datacenter, changes)| {
+            let seen = VersionVector::from(image.seen.clone());
+            let (key, limits) = (key.clone(), Limits::default());
+            let replica =
+                Replica::load(datacenter, key, limits, changes, seen, image.floor.clone(), now);
+            Self { roster: Roster::of(&replica), replica }
+        };
+        by_datacenter.into_iter().map(trace).collect()
+    }
+}
+
+/// Describes the owner of a data directory, for error messages.
+pub(super) fn describe_owner(
+    image: Option<&RecoveredState>,
+    owner: Option<NodeId>,
+    about: &NodeInfoState,
+) -> Option<String> {
+    let about = match about {
+        NodeInfoState::Intact(about) if owner.is_none_or(|owner| owner == about.node) => {
+            Some(about)
+        }
+        _ => None,
+    };
+    let node = owner.or_else(|| about.map(|about| about.node))?;
+    let description = about.map(|NodeInfoFile { label, .. }| describe_from_label(&node, label));
+    description
+        .or_else(|| Some(describe_from_changes(image?, &node)))
+        .or_else(|| Some(format!("node {}", node.short())))
+}
+
+fn describe_from_label(node: &NodeId, label: &Label) -> String {
+    let at = match &label.datacenter {
+        Some((id, name)) => format!("a member of the Data Center {name} ({})", id.short()),
+        None => "in no Data Center".into(),
+    };
+    format!("{} ({}), {at}", label.name, node.short())
+}
+
+fn describe_from_changes(image: &RecoveredState, node: &NodeId) -> String {
+    // Any key can read a replica, and nothing is written with this one.
+    let reader = Keypair::from_seed([0; 32]);
+    let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
+    let mut traces = RecoveredCluster::all(image, &reader, now);
+    traces.sort_by_key(|trace| trace.roster.is_current(node));
+    match traces.last().and_then(|trace| Some((trace, trace.roster.member(node)?))) {
+        Some((RecoveredCluster { replica, roster }, member)) => {
+            let datacenter = (replica.datacenter(), roster.datacenter_name.clone());
+            let was = Label { name: member.name.clone(), boot: 0, datacenter: Some(datacenter) };
+            describe_from_label(node, &was)
+        }
+        None => format!("node {}", node.short()),
+    }
+}

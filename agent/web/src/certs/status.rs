@@ -1,0 +1,126 @@
+//! Renders a certificate's status: its state, its order steps and each node's pre-flight results.
+
+use maud::{Markup, html};
+use peerage_api::Since;
+use peerage_api::certs::{Cert, CertInstance, CertState, Finding, Step};
+
+use crate::page::{to_sentence, with_inline_code};
+use crate::view::View;
+
+/// Returns the CSS class and the label of a state.
+pub(super) fn state_class_and_label(view: &View, state: CertState) -> (&'static str, &'static str) {
+    let words = &view.messages().certs;
+    match state {
+        CertState::Expired => ("expired", words.expired),
+        CertState::Failing => ("fail", words.failing),
+        CertState::Undeployed => ("warn", words.undeployed),
+        CertState::Due => ("due", words.due),
+        CertState::Waiting => ("behind", words.waiting),
+        CertState::Ordering => ("turning", words.ordering),
+        CertState::Deploying => ("turning", words.deploying),
+        CertState::Valid => ("pass", words.valid),
+        CertState::Disabled => ("stopped", words.disabled),
+    }
+}
+
+pub(super) fn state_badge(view: &View, state: CertState) -> Markup {
+    let (class, word) = state_class_and_label(view, state);
+    html! { span.s.(class) data-mark { (word) } }
+}
+
+/// Renders a time in Unix milliseconds, or nothing if it is unknown.
+pub(super) fn relative_time(view: &View, at_ms: Option<u64>) -> Markup {
+    at_ms.map(|at_ms| view.time(&Since::At(at_ms).to_string())).unwrap_or_default()
+}
+
+/// Renders a reason from the API or the CA, marked as English.
+pub(super) fn reason_paragraph(why: Option<&str>) -> Markup {
+    html! { @if let Some(why) = why { p.break lang="en" { (with_inline_code(&to_sentence(why))) } } }
+}
+
+/// Returns a string field of a certificate.
+pub(super) fn string_field<'c>(cert: &'c Cert, field: &str) -> Option<&'c str> {
+    cert.fields.get(field)?.as_str()
+}
+
+/// Returns a certificate's names, with placeholders unexpanded.
+pub(super) fn names(cert: &Cert) -> String {
+    let names = cert.fields.get("names").and_then(|names| names.as_array()).into_iter().flatten();
+    Vec::from_iter(names.filter_map(|name| name.as_str())).join(", ")
+}
+
+pub(super) fn issuer<'c>(view: &View, cert: &'c Cert) -> &'c str {
+    match string_field(cert, "type") {
+        Some("internal") => view.messages().certs.ca,
+        Some("manual") => view.messages().certs.imported,
+        _ => string_field(cert, "account").unwrap_or_default(),
+    }
+}
+
+/// Renders the steps of the current order. An error appears at the step that failed.
+pub(super) fn steps_list(view: &View, cert: &Cert, instance: &CertInstance) -> Markup {
+    let words = &view.messages().certs;
+    let steps: &[Step] = match string_field(cert, "type") {
+        Some("acme") => &Step::ALL,
+        _ => &[Step::Key, Step::Issued, Step::Deployed],
+    };
+    let next = steps.iter().copied().find(|step| Some(*step) > instance.step);
+    html! {
+        ol.checks #steps aria-live="polite" {
+            @for step in steps.iter().copied() {
+                @let (is_done, is_next) = (Some(step) <= instance.step, Some(step) == next);
+                @let (class, word) = match (is_done, is_next) {
+                    (true, _) => ("pass", words.done),
+                    (_, true) => state_class_and_label(view, instance.state),
+                    _ => ("left", words.not_yet),
+                };
+                li.failing[is_next && instance.state.needs_attention()].waiting[!is_done && !is_next] {
+                    i.g.(class) role="img" aria-label=(word) {}
+                    div { (step_name(view, step)) @if is_next { (reason_paragraph(instance.why.as_deref())) } }
+                }
+            }
+        }
+    }
+}
+
+fn step_name(view: &View, step: Step) -> &'static str {
+    let words = &view.messages().certs;
+    match step {
+        Step::Key => words.step_key,
+        Step::Queued => words.step_queued,
+        Step::Permitted => words.step_permitted,
+        Step::Ordered => words.step_ordered,
+        Step::Challenged => words.step_challenged,
+        Step::Checked => words.step_checked,
+        Step::Validated => words.step_validated,
+        Step::Issued => words.step_issued,
+        Step::Deployed => words.step_deployed,
+    }
+}
+
+/// Renders the pre-flight results, one row per finding.
+pub(super) fn findings_panel(view: &View, findings: &[Finding]) -> Markup {
+    let words = &view.messages().certs;
+    html! {
+        section.panel #findings {
+            header { h2 { (words.pre_flight) } }
+            table.cards {
+                thead { tr { th { (words.seen_from) } th { (words.name) } th { (words.looked_at) } th { (words.state) } } }
+                tbody {
+                    @for Finding { from, name, target, fault } in findings {
+                        tr {
+                            td.lead-c { b { (from) } }
+                            td.break data-th=(words.name) { (name) }
+                            td data-th=(words.looked_at) { code.break { (target) } }
+                            td {
+                                @if fault.is_some() { span.s.fail { (words.fails) } }
+                                @else { span.s.pass { (words.passes) } }
+                            }
+                        }
+                        @if fault.is_some() { tr.note { td colspan="4" { (reason_paragraph(fault.as_deref())) } } }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Messages for the event log and the search results.
+
+texts! {
+    /// Messages for the event log and the search results.
+    Events {
+        fact(&str): |node| format!("events observed by {node}"), |node| format!("{node} 觀察到的事件");
+        filter: "kind:down node:pve-7 words", "kind:down node:pve-7 文字";
+        filter_label: "Filter the events", "篩選事件";
+        all: "All", "全部";
+        problems: "Problems", "問題";
+        nodes: "Nodes", "節點";
+        settings: "Settings", "設定";
+        rights: "Permissions", "權限";
+        none: "No matching events", "沒有符合的事件";
+        since: "Events are kept since this agent started, up to a few thousand.", "事件自此代理程式啟動起保留，最多數千筆。";
+        older: "Older", "更早";
+        new: "new since you started reading", "則新事件";
+        found(&str): |text| format!("Results for “{text}”"), |text| format!("「{text}」的搜尋結果");
+        find_what:
+            "Names, ids and addresses of nodes and guests; paths, fields and values of settings.",
+            "節點與客體的名稱、識別碼與位址；設定的路徑、欄位與值。";
+        nothing: "Nothing was found", "沒有找到";
+        documents: "Documents", "文件";
+    }
+}

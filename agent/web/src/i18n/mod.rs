@@ -1,0 +1,181 @@
+//! The message catalogs of the web UI. All languages share the same tables, so a missing
+//! translation is a compile error. API output (messages, hints, reasons) and the API page are in
+//! English only.
+
+/// Declares a message table. Each entry has a key, the English text and the Traditional Chinese
+/// text. An entry with parameters is a function.
+macro_rules! texts {
+    ($(#[$doc:meta])* $table:ident {
+        $($(#[$note:meta])* $name:ident $(($($parameter:ty),*))?: $english:expr, $chinese:expr;)*
+    }) => {
+        $(#[$doc])*
+        pub(crate) struct $table {
+            $($(#[$note])* pub(crate) $name: text!($($($parameter),*)?),)*
+        }
+
+        pub(super) const ENGLISH: $table = $table { $($name: $english),* };
+        pub(super) const CHINESE: $table = $table { $($name: $chinese),* };
+    };
+}
+
+macro_rules! text {
+    () => { &'static str };
+    ($($parameter:ty),+) => { fn($($parameter),+) -> String };
+}
+
+mod account;
+mod all_settings;
+mod audit;
+mod certs;
+mod events;
+mod guests;
+mod invitations;
+mod join;
+mod nodes;
+mod permissions;
+mod reachability;
+mod settings;
+mod shell;
+mod sign_in;
+mod start;
+mod state;
+mod summary;
+
+/// A language of the web UI.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Language {
+    /// English.
+    #[default]
+    English,
+    /// Traditional Chinese, as it is written in Taiwan.
+    Chinese,
+}
+
+impl Language {
+    pub(super) const ALL: [Self; 2] = [Self::English, Self::Chinese];
+
+    /// Returns the language tag (RFC 5646).
+    pub(super) fn tag(self) -> &'static str {
+        match self {
+            Self::English => "en",
+            Self::Chinese => "zh-Hant",
+        }
+    }
+
+    /// Returns the language's name in that language.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::English => "English",
+            Self::Chinese => "繁體中文",
+        }
+    }
+
+    /// Returns the message catalog.
+    pub(super) fn messages(self) -> &'static MessageCatalog {
+        match self {
+            Self::English => &ENGLISH,
+            Self::Chinese => &CHINESE,
+        }
+    }
+
+    /// Returns the language with this tag.
+    pub(super) fn of_tag(tag: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|language| language.tag().eq_ignore_ascii_case(tag))
+    }
+
+    /// Returns the browser's preferred language according to `Accept-Language` (RFC 9110, section
+    /// 12.5.4).
+    pub(super) fn from_accept_language(header: &str) -> Self {
+        let wanted = header.split(',').filter_map(|part| {
+            let (tag, weight) = part.split_once(';').unwrap_or((part, "q=1"));
+            let main = tag.trim().split('-').next()?.to_ascii_lowercase();
+            let language =
+                Self::ALL.into_iter().find(|l| l.tag().split('-').next() == Some(&main))?;
+            Some((weight.trim().strip_prefix("q=")?.parse::<f32>().ok()?, language))
+        });
+        // On equal weights, the first one wins.
+        let best = wanted.reduce(|best, next| if next.0 > best.0 { next } else { best });
+        best.map(|(_, language)| language).unwrap_or_default()
+    }
+}
+
+/// The message catalog of one language.
+pub(super) struct MessageCatalog {
+    pub(super) account: account::Account,
+    pub(super) all_settings: all_settings::AllSettings,
+    pub(super) certs: certs::Certs,
+    pub(super) audit: audit::Deeds,
+    pub(super) events: events::Events,
+    pub(super) guests: guests::Guests,
+    pub(super) invitations: invitations::Invitations,
+    pub(super) join: join::Join,
+    pub(super) nodes: nodes::Nodes,
+    pub(super) permissions: permissions::Permissions,
+    pub(super) reachability: reachability::Reachability,
+    pub(super) settings: settings::Settings,
+    pub(super) shell: shell::Shell,
+    pub(super) sign_in: sign_in::SignIn,
+    pub(super) start: start::Start,
+    pub(super) state: state::State,
+    pub(super) summary: summary::Summary,
+}
+
+static ENGLISH: MessageCatalog = MessageCatalog {
+    account: account::ENGLISH,
+    all_settings: all_settings::ENGLISH,
+    certs: certs::ENGLISH,
+    audit: audit::ENGLISH,
+    events: events::ENGLISH,
+    guests: guests::ENGLISH,
+    invitations: invitations::ENGLISH,
+    join: join::ENGLISH,
+    nodes: nodes::ENGLISH,
+    permissions: permissions::ENGLISH,
+    reachability: reachability::ENGLISH,
+    settings: settings::ENGLISH,
+    shell: shell::ENGLISH,
+    sign_in: sign_in::ENGLISH,
+    start: start::ENGLISH,
+    state: state::ENGLISH,
+    summary: summary::ENGLISH,
+};
+
+static CHINESE: MessageCatalog = MessageCatalog {
+    account: account::CHINESE,
+    all_settings: all_settings::CHINESE,
+    certs: certs::CHINESE,
+    audit: audit::CHINESE,
+    events: events::CHINESE,
+    guests: guests::CHINESE,
+    invitations: invitations::CHINESE,
+    join: join::CHINESE,
+    nodes: nodes::CHINESE,
+    permissions: permissions::CHINESE,
+    reachability: reachability::CHINESE,
+    settings: settings::CHINESE,
+    shell: shell::CHINESE,
+    sign_in: sign_in::CHINESE,
+    start: start::CHINESE,
+    state: state::CHINESE,
+    summary: summary::CHINESE,
+};
+
+#[cfg(test)]
+mod tests {
+    use super::Language::{self, Chinese, English};
+
+    #[test]
+    fn accept_language_selects_the_preferred_language() {
+        for (header, language) in [
+            ("zh-TW,zh;q=0.9,en;q=0.8", Chinese),
+            ("en-GB;q=0.7, zh-Hant;q=0.8", Chinese),
+            ("de, en;q=0.5, zh;q=0.5", English),
+            ("de-CH", English),
+            ("", English),
+            ("zh;q=nonsense", English),
+        ] {
+            assert_eq!(Language::from_accept_language(header), language, "{header}");
+        }
+        assert_eq!(Language::of_tag("ZH-hant"), Some(Chinese));
+    }
+}

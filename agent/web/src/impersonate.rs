@@ -1,0 +1,73 @@
+//! Impersonation: lets an administrator view the web UI as another user, to check that user's
+//! permissions.
+//!
+//! It requires every privilege on every path, because it reveals whatever the other user can see.
+//! The web UI is read-only meanwhile.
+
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, HeaderValue};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::{AuthMethod, Caller, Policy, User, Verb, is_allowed_everywhere};
+use peerage_server::api::Agent;
+use peerage_server::http::cookie_value;
+use peerage_services::access::RequestContext;
+use peerage_types::id::{NodeId, SessionId};
+
+/// The cookie that holds the ID of the impersonated user.
+const IMPERSONATION_COOKIE: &str = "__Host-eyes";
+
+/// Returns the effective request context and, during impersonation, the real caller.
+pub(super) fn effective_caller(
+    asking: RequestContext,
+    agent: &Agent,
+    headers: &HeaderMap,
+) -> (RequestContext, Option<Arc<Caller>>) {
+    let Some(id) = cookie_value(headers, IMPERSONATION_COOKIE).filter(|id| !id.is_empty()) else {
+        return (asking, None);
+    };
+    let Ok(caller) = asking.who.clone() else { return (asking, None) };
+    let policy = agent.sign_in().rights().policy();
+    match can_impersonate(&policy, &caller).then(|| impersonated_caller(&policy, id)).flatten() {
+        Some(user) => (RequestContext { who: Ok(Arc::new(user)), ..asking }, Some(caller)),
+        // The user no longer exists, or the caller is no longer an administrator. Stay read-only,
+        // so that a page that is still open cannot act with the caller's own privileges.
+        None => (asking, Some(caller)),
+    }
+}
+
+/// Resolves the name or ID of a user to impersonate to the ID. The caller is checked first, so that
+/// others cannot use this to enumerate users.
+pub(super) fn resolve_user_id(policy: &Policy, caller: &Caller, user: &str) -> Option<String> {
+    let account = || policy.access.account_named(user).map(|account| account.id.to_string());
+    can_impersonate(policy, caller).then(account).flatten()
+}
+
+/// Returns whether the caller may impersonate users.
+fn can_impersonate(policy: &Policy, caller: &Caller) -> bool {
+    Verb::ALL.into_iter().all(|verb| is_allowed_everywhere(policy, caller, verb))
+}
+
+fn impersonated_caller(policy: &Policy, id: &str) -> Option<Caller> {
+    let account = policy.access.account_named(id)?;
+    // A dummy session is enough: this caller is used only with the local agent, which does not
+    // verify its ticket.
+    let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
+    Some(Caller::User(User { id: account.id, name: account.name.shown.clone(), by }))
+}
+
+/// Returns the error for a write during impersonation.
+pub(super) fn read_only_error() -> ApiError {
+    let message =
+        "you are viewing the web UI as another user, and cannot change anything meanwhile";
+    ApiError::new(ErrorCode::Refused, message).hint("go back to your own view first")
+}
+
+/// Returns the `Set-Cookie` value that impersonates `user`. An empty string ends the impersonation.
+pub(super) fn cookie(user: &str) -> Option<HeaderValue> {
+    let id: String = user.chars().filter(char::is_ascii_alphanumeric).collect();
+    let lasts = if id.is_empty() { "; Max-Age=0" } else { "" };
+    let cookie =
+        format!("{IMPERSONATION_COOKIE}={id}; Path=/; Secure; HttpOnly; SameSite=Lax{lasts}");
+    HeaderValue::try_from(cookie).ok()
+}

@@ -1,0 +1,106 @@
+//! The Effective Permissions panel: checks whether a user has a privilege on a path.
+
+use maud::{Markup, html};
+use peerage_api::access::{CanUser, Verdict};
+use peerage_server::api::ApiResult;
+use serde::Deserialize;
+
+use super::choices::{PATHS, RIGHTS, USERS};
+use crate::impersonate::resolve_user_id;
+use crate::page::{error_notice, with_inline_code};
+use crate::view::View;
+
+/// The query parameters of the check.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct PermissionCheckQuery {
+    user: String,
+    right: String,
+    path: String,
+}
+
+/// Normalizes a path so that it starts with a slash. Empty input stays empty.
+pub(super) fn normalize_path(typed: &str) -> String {
+    match typed.trim() {
+        "" => String::new(),
+        typed => format!("/{}", typed.trim_start_matches('/')),
+    }
+}
+
+/// Renders the form, and the result if a check was requested.
+pub(super) async fn panel(view: &View, question: &PermissionCheckQuery) -> Markup {
+    let words = &view.messages().permissions;
+    let typed = question.user.trim();
+    let user = typed.strip_prefix("user:").unwrap_or(typed).to_owned();
+    let verdict = match user.is_empty() {
+        true => None,
+        false => {
+            let (user, right) = (user.clone(), question.right.trim().to_owned());
+            Some(view.call(CanUser { user, right, path: normalize_path(&question.path) }).await)
+        }
+    };
+    let policy = view.agent.sign_in().rights().policy();
+    let caller = view.asking.who.as_ref().ok();
+    let impersonable = caller.and_then(|caller| resolve_user_id(&policy, caller, &user));
+    let ask = |name: &str, label: &str, value: &str, example: &str, list: &str| {
+        html! {
+            label.field {
+                span.label { (label) }
+                input.mono name=(name) value=(value) placeholder=(example) required list=(list)
+                    spellcheck="false" autocomplete="off";
+            }
+        }
+    };
+    html! {
+        section.panel {
+            header { h2 { (words.can) } }
+            div.body {
+                form.tools.ask {
+                    (ask("user", words.who, &question.user, "ada", USERS))
+                    (ask("right", words.does, &question.right, "settings.modify", RIGHTS))
+                    (ask("path", words.to_what, &question.path, "/settings/storage", PATHS))
+                    button.btn { (words.ask) }
+                }
+                @if let Some(verdict) = &verdict { (render_verdict(view, verdict)) }
+                @if let Some(id) = impersonable {
+                    form method="post" action="/eyes" {
+                        input type="hidden" name="user" value=(id);
+                        button.btn { ((words.as_user)(&user)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_verdict(view: &View, verdict: &ApiResult<Verdict>) -> Markup {
+    let words = &view.messages().permissions;
+    let verdict = match verdict {
+        Ok(verdict) => verdict,
+        Err(error) => return error_notice(error),
+    };
+    html! {
+        div.notice.(if verdict.allowed { "good" } else { "bad" }) role="status" {
+            i.g.(if verdict.allowed { "pass" } else { "refuses" }) aria-hidden="true" {}
+            div {
+                p {
+                    b { (if verdict.allowed { words.yes } else { words.no }) } " "
+                    span lang="en" { (with_inline_code(&verdict.reason)) }
+                }
+                @if let Some(hint) = &verdict.hint { p.small lang="en" { (with_inline_code(hint)) } }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn path_is_accepted_with_or_without_leading_slash() {
+        for (typed, expected) in
+            [("settings/dns", "/settings/dns"), (" /nodes ", "/nodes"), ("/", "/"), ("", "")]
+        {
+            assert_eq!(super::normalize_path(typed), expected);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The confirmation page for an irreversible change to users or permissions.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::ApiError;
+
+use super::return_to::PermissionsPage;
+use crate::datacenter::Tab;
+use crate::page::{error_notice, with_error_status};
+use crate::view::View;
+
+/// The content of a confirmation page.
+pub(super) struct AccessConfirmation {
+    pub(super) title: String,
+    /// The explanation of the consequences.
+    pub(super) explanation: Markup,
+    /// The label of the confirm button.
+    pub(super) button: String,
+    /// The label of the trial button, if the action supports a trial.
+    pub(super) trial: Option<&'static str>,
+}
+
+/// Renders the confirmation of the action `what` on the item `id`. `error` is why an earlier
+/// attempt failed.
+pub(super) fn page(
+    view: &View,
+    (what, id): (&str, &str),
+    place: &PermissionsPage,
+    confirmation: &AccessConfirmation,
+    error: Option<&ApiError>,
+) -> Response {
+    let content = html! {
+        (breadcrumbs(view))
+        header.head { h1 { (confirmation.title) } }
+        div.stack.page-narrow {
+            @if let Some(error) = error { (error_notice(error)) }
+            form.panel method="post" action={ "/permissions/" (what) } {
+                div.body { (confirmation.explanation) }
+                div.foot {
+                    (place.hidden_field())
+                    input type="hidden" name="id" value=(id);
+                    @if let Some(trial) = confirmation.trial {
+                        button.btn.primary name="try" value="true" { (trial) }
+                    }
+                    button.btn.danger.primary[confirmation.trial.is_none()] { (confirmation.button) }
+                    a.btn href=(place.path()) { (view.messages().shell.cancel) }
+                }
+            }
+        }
+    };
+    with_error_status(error, view.page_with_sidebar(&confirmation.title, "rights", None, &content))
+}
+
+/// Renders the breadcrumbs of the Permissions pages.
+pub(super) fn breadcrumbs(view: &View) -> Markup {
+    html! {
+        p.crumb {
+            a href="/" { (view.datacenter()) }
+            a href=(Tab::Permissions.path()) { (view.messages().shell.permissions) }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Apply status: whether a settings document has taken effect on each node.
+
+use std::time::Duration;
+
+use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::{metrics, notify};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Item, JsonResponse, Listed, Method, Operation};
+
+/// Queries each node for whether it has a document and whether it has applied it. A member that
+/// does not respond within two seconds is listed as such.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ListEffects")]
+pub struct ListApplyStatus {
+    /// The document, such as `storage/nas1`.
+    pub path: String,
+}
+
+impl Operation for ListApplyStatus {
+    type Answer = Listed<NodeApplyStatus>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "effects/{*path}";
+    const VERB: Verb = Verb::audit(Area::Settings);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Setting(&self.path)
+    }
+}
+
+/// The apply status of a document on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Effect")]
+pub struct NodeApplyStatus {
+    /// The name of the node.
+    pub name: String,
+    /// The node's full id.
+    pub id: String,
+    /// Whether the node responded. If not, the remaining fields are unknown.
+    pub answered: bool,
+    /// The stamp of the document's latest change on the node, which may be a removal; `None` if the
+    /// node knows of none.
+    pub stamp: Option<String>,
+    /// The consumers of the document on the node; empty if there are none.
+    pub uses: Vec<Use>,
+}
+
+impl Item for NodeApplyStatus {
+    fn right(&self) -> Option<Right<'_>> {
+        None
+    }
+}
+
+/// One consumer that passes a document on to programs on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Use {
+    /// The consumer: `mirror`, the path of a hook, template, storage or target, or a value from a
+    /// newer version.
+    pub by: String,
+    /// The output: a file (for the mirror, without its format extension), or the command that is
+    /// notified.
+    pub at: String,
+    /// The stamp of the applied version of the document; `None` if none is applied.
+    pub stamp: Option<String>,
+    /// Why the node's current version is not applied.
+    pub why: Option<String>,
+}
+
+impl NodeApplyStatus {
+    /// Returns whether every consumer has applied the node's current version.
+    pub fn is_in_force(&self) -> bool {
+        self.uses.iter().all(|one| one.why.is_none() && one.stamp == self.stamp)
+    }
+}
+
+/// Sends a test notification, or the metrics, from this node to a target now. Fails with the reason
+/// if the target does not accept it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TestTarget {
+    /// The target: a document below `notify/` or `metrics/`.
+    #[schemars(example = "notify/ops")]
+    pub path: String,
+}
+
+impl TestTarget {
+    /// Timeout for sending to a target. It is shorter than the failover to the next notification
+    /// sender.
+    pub const TIMEOUT: Duration = Duration::from_secs(20);
+
+    /// Returns whether a document with this path and type is a target.
+    pub fn is_target(path: &str, of_type: Option<&Value>) -> bool {
+        let is_below =
+            [metrics::SECTION, notify::SECTION].iter().any(|section| path.starts_with(section));
+        is_below && of_type.is_some_and(|name| name != "matcher")
+    }
+}
+
+impl Operation for TestTarget {
+    type Answer = JsonResponse<Tested>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "test/{*path}";
+    const VERB: Verb = Verb::modify(Area::Settings);
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Setting(&self.path)
+    }
+
+    fn patience(&self) -> Duration {
+        2 * Self::TIMEOUT
+    }
+}
+
+/// A test that was sent without an error. UDP targets do not confirm receipt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Tested {
+    /// The target.
+    pub path: String,
+    /// The name of the node that sent it.
+    pub node: String,
+}

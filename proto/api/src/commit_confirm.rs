@@ -1,0 +1,46 @@
+//! Confirmed commit for settings: trial changes are reverted automatically unless they are
+//! confirmed.
+
+use std::time::Duration;
+
+use peerage_model::access::{Area, Resource, Verb};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use super::settings::UnconfirmedChange;
+use super::settings::{WriteOutcome, write_timeout};
+use super::{JsonResponse, Method, Operation, Span, Wait};
+
+/// Confirms the trial changes of a document, making them permanent.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ConfirmTrial {
+    /// The document's path.
+    #[schemars(example = "network/zone/lan")]
+    pub path: String,
+    /// Confirms only if the document still has this `etag`. Otherwise newer trial changes would be
+    /// confirmed too.
+    pub if_match: Option<String>,
+    /// How many nodes must have the change before the response is sent.
+    pub wait: Wait,
+    /// Timeout for that wait; `None` is ten seconds.
+    pub timeout: Option<Span>,
+}
+
+impl Operation for ConfirmTrial {
+    type Answer = JsonResponse<WriteOutcome>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "confirm/{*path}";
+    const VERB: Verb = Verb::modify(Area::Settings);
+    const QUERY: &'static [&'static str] = &["wait", "timeout"];
+    const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
+    const STAMP: Option<fn(&WriteOutcome) -> &str> = Some(|written| &written.etag);
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Setting(&self.path)
+    }
+
+    fn patience(&self) -> Duration {
+        write_timeout(self.wait, self.timeout)
+    }
+}

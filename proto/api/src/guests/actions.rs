@@ -1,0 +1,131 @@
+//! Operations that change guests and nodes: power actions and tags.
+
+use std::time::Duration;
+
+use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::guests::{Action, DEADLINE, Engine, State};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{JsonResponse, Method, Operation, Span, WRITE_TIMEOUT};
+
+/// Starts, stops, restarts, kills, pauses or resumes a guest, and waits for completion. A guest
+/// that does not stop in time is reported as a failure. Only Docker and Podman kill it in that
+/// case, which the response reports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PowerGuest {
+    /// Its node.
+    pub node: String,
+    /// Its engine.
+    pub engine: Engine,
+    /// Its key.
+    pub key: String,
+    /// The action to perform.
+    pub action: Action,
+    /// The timeout, at most one hour. By default the agent waits 60 s, and Docker and Podman use
+    /// the container's own stop timeout.
+    #[serde(default)]
+    pub timeout: Option<Span>,
+    /// An idempotency key of at most 64 letters, digits and hyphens. For one hour, a request with
+    /// the same key for the same guest returns the first result and does nothing. The agent
+    /// generates one if it is omitted.
+    #[serde(default)]
+    pub operation: Option<String>,
+}
+
+impl Operation for PowerGuest {
+    type Answer = JsonResponse<Powered>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "guests/{node}/{engine}/{key}/power";
+    const VERB: Verb = Verb::POWER;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
+    }
+
+    fn patience(&self) -> Duration {
+        self.timeout.map_or(DEADLINE, Span::duration) + WRITE_TIMEOUT
+    }
+}
+
+/// The result of a power action.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Powered {
+    /// The id of the operation.
+    pub operation: String,
+    /// The guest, as `NODE/ENGINE:NAME`.
+    pub guest: String,
+    /// The requested action.
+    pub action: Action,
+    /// Whether the guest was not already in the target state.
+    pub changed: bool,
+    /// The state of the guest afterwards.
+    pub state: State,
+    /// A description of the outcome.
+    pub message: String,
+}
+
+/// Adds and removes tags on a guest. Tags are bound to the guest's key, so they survive when a
+/// container is recreated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TagGuest {
+    /// Its node.
+    pub node: String,
+    /// Its engine.
+    pub engine: Engine,
+    /// Its key.
+    pub key: String,
+    /// The tags to add.
+    #[serde(default)]
+    pub add: Vec<String>,
+    /// The tags to remove.
+    #[serde(default)]
+    pub remove: Vec<String>,
+}
+
+impl Operation for TagGuest {
+    type Answer = JsonResponse<Tagged>;
+    const METHOD: Method = Method::Patch;
+    const PATH: &'static str = "guests/{node}/{engine}/{key}/tags";
+    const VERB: Verb = Verb::modify(Area::Node);
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
+    }
+}
+
+/// Adds and removes tags on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TagNode {
+    /// The node to tag.
+    pub node: String,
+    /// The tags to add.
+    #[serde(default)]
+    pub add: Vec<String>,
+    /// The tags to remove.
+    #[serde(default)]
+    pub remove: Vec<String>,
+}
+
+impl Operation for TagNode {
+    type Answer = JsonResponse<Tagged>;
+    const METHOD: Method = Method::Patch;
+    const PATH: &'static str = "members/{node}/tags";
+    const VERB: Verb = Verb::modify(Area::Node);
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Node(&self.node)
+    }
+}
+
+/// The tags of a node or a guest after a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Tagged {
+    /// The node, or the guest as `NODE/ENGINE:KEY`.
+    pub name: String,
+    /// The tags assigned in peerage.
+    pub tags: Vec<String>,
+}

@@ -1,0 +1,412 @@
+//! Read-only guest operations.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::str::FromStr;
+
+use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::guests::{Engine, Health, Kind, Maintenance, Manager, Moment, State};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::members::MemberState;
+use crate::target::{Key, Subject};
+use crate::{Item, JsonResponse, Listed, Method, Operation, Span, Streamed, count, flag};
+
+const AUDIT: Verb = Verb::audit(Area::Guest);
+
+/// Minimum length of an id prefix that identifies a guest.
+const ID_MIN: usize = 6;
+
+/// Lists the guests of all nodes, sorted by node and name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ListGuests {
+    /// A guest selector, such as `tag:prod state:running`; empty selects all.
+    pub target: String,
+}
+
+impl Operation for ListGuests {
+    type Answer = Listed<Guest>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "guests";
+    const VERB: Verb = AUDIT;
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A VM or a container.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Guest {
+    /// The name of its node.
+    pub node: String,
+    /// The id of its node.
+    pub node_id: String,
+    /// Its name.
+    pub name: String,
+    /// Its engine.
+    pub engine: Engine,
+    /// The engine's id for it.
+    pub id: String,
+    /// The guest's identifier in paths and permissions: the name of a container or the id of a VM.
+    pub key: String,
+    /// The kind of guest.
+    pub kind: Kind,
+    /// The guest's state; `unknown` while its node does not respond or its engine is not running.
+    pub state: State,
+    /// The last status string reported by the engine.
+    pub engine_state: String,
+    /// When the guest started or stopped, as RFC 3339.
+    pub since: Option<String>,
+    /// CPU usage, in percent of one CPU.
+    pub cpu_percent: Option<f64>,
+    /// Memory usage, in bytes.
+    pub memory_bytes: Option<u64>,
+    /// Its IP addresses.
+    pub addresses: Vec<String>,
+    /// Its MAC addresses.
+    pub macs: Vec<String>,
+    /// The image that the guest was created from.
+    pub image: Option<String>,
+    /// The manager that starts and stops the guest.
+    pub managed_by: Option<Manager>,
+    /// The tags assigned in peerage and those reported by the engine.
+    pub tags: Vec<String>,
+    /// The tags of its node.
+    pub node_tags: Vec<String>,
+    /// The last known health of the guest's engine.
+    pub engine_health: Health,
+    /// The age of this data, in seconds; `None` if it is current.
+    pub age_s: Option<f64>,
+    /// The name of the cluster member that runs inside this guest.
+    pub member: Option<String>,
+}
+
+impl Guest {
+    /// Returns the guest's resource for permission checks.
+    pub fn resource(&self) -> Resource<'_> {
+        Resource::Guest { node: &self.node_id, engine: self.engine.as_str(), key: &self.key }
+    }
+
+    /// Returns `NODE/ENGINE:NAME`.
+    pub fn full_name(&self) -> String {
+        format!("{}/{}:{}", self.node, self.engine, self.name)
+    }
+
+    /// Returns whether the guest equals `before`, ignoring CPU usage, memory usage and the exact
+    /// age.
+    pub fn is_unchanged_from(&self, before: &Self) -> bool {
+        let Self { cpu_percent, memory_bytes, age_s, .. } = *before;
+        self.age_s.is_some() == age_s.is_some()
+            && Self { cpu_percent, memory_bytes, age_s, ..self.clone() } == *before
+    }
+}
+
+impl Item for Guest {
+    fn right(&self) -> Option<Right<'_>> {
+        Some(AUDIT.on(self.resource()))
+    }
+}
+
+impl Subject for Guest {
+    fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool {
+        let any = |texts: &[String]| texts.iter().any(|text| fits(text));
+        match key {
+            Some(Key::Name) => fits(&self.name),
+            Some(Key::Id) => fits(&self.id),
+            Some(Key::Node) => fits(&self.node) || fits(&self.node_id),
+            Some(Key::Engine) => fits(self.engine.as_str()),
+            Some(Key::State) => fits(self.state.as_str()),
+            Some(Key::Kind) => fits(self.kind.as_str()),
+            Some(Key::Tag) => any(&self.tags),
+            Some(Key::NodeTag) => any(&self.node_tags),
+            Some(Key::Address) => any(&self.addresses) || any(&self.macs),
+            Some(Key::Image) => self.image.as_deref().is_some_and(fits),
+            Some(Key::Manager) => self.managed_by.as_ref().is_some_and(|it| fits(&it.name)),
+            Some(Key::Version) => false,
+            None => {
+                let keys = [Key::Name, Key::Address, Key::Image, Key::Tag];
+                keys.into_iter().any(|key| self.has(Some(key), fits))
+            }
+        }
+    }
+}
+
+/// A guest reference as users type it: `NODE/[ENGINE:]NAME`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GuestName {
+    /// Its node.
+    pub node: String,
+    /// The engine, if given.
+    pub engine: Option<Engine>,
+    /// The guest's name, id or id prefix.
+    pub name: String,
+}
+
+impl FromStr for GuestName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parts =
+            text.split_once('/').filter(|(node, name)| !node.is_empty() && !name.is_empty());
+        let (node, name) = parts.ok_or_else(|| {
+            format!("\"{text:.80}\" names no guest: write NODE/NAME, or NODE/ENGINE:NAME")
+        })?;
+        let with_engine =
+            name.split_once(':').and_then(|(it, name)| Some((it.parse().ok()?, name)));
+        let (engine, name) =
+            with_engine.map_or((None, name), |(engine, name)| (Some(engine), name));
+        Ok(Self { node: node.to_owned(), engine, name: name.to_owned() })
+    }
+}
+
+impl GuestName {
+    /// Returns the matching guests among those of its node. Id prefixes are tried only if no name
+    /// or full id matches.
+    pub fn find_matches<'g>(&self, guests: &'g [Guest]) -> Vec<&'g Guest> {
+        let all = guests.iter().filter(|it| self.engine.is_none_or(|engine| engine == it.engine));
+        let named: Vec<_> =
+            all.clone().filter(|it| it.name == self.name || it.id == self.name).collect();
+        if !named.is_empty() || self.name.len() < ID_MIN {
+            return named;
+        }
+        // Skip guests whose id is their name, or the prefix would match a different name.
+        all.filter(|guest| guest.id != guest.name && guest.id.starts_with(&self.name)).collect()
+    }
+}
+
+/// Returns the resource tree: each node with its engines and guests.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct GetTree {
+    /// A guest selector, such as `tag:prod state:running`; empty selects all.
+    pub target: String,
+    /// Whether to omit the guests and return only the nodes and their engines.
+    #[serde(deserialize_with = "flag")]
+    pub bare: bool,
+}
+
+impl Operation for GetTree {
+    type Answer = Listed<Branch>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "tree";
+    const VERB: Verb = AUDIT;
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A node, with those of its guests that are visible to the caller.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Branch {
+    /// The name of the node.
+    pub name: String,
+    /// Its id.
+    pub id: String,
+    /// Its state.
+    pub state: MemberState,
+    /// Its tags.
+    pub tags: Vec<String>,
+    /// The node's maintenance state, if it is in maintenance.
+    pub maintenance: Option<Maintenance>,
+    /// The guest of another node in which this node runs.
+    pub host: Option<Host>,
+    /// Whether the node's guests are known. False if neither the node nor a holder of its inventory
+    /// replica responded.
+    pub known: bool,
+    /// The age of the guest list, in seconds; `None` if it is current.
+    pub age_s: Option<f64>,
+    /// Its engines.
+    pub engines: Vec<EngineStatus>,
+    /// Its guests, sorted by name.
+    pub guests: Vec<Guest>,
+}
+
+impl Item for Branch {
+    /// No check is needed: a branch is already filtered guest by guest for its caller.
+    fn right(&self) -> Option<Right<'_>> {
+        None
+    }
+}
+
+/// The guest in which a member runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Host {
+    /// The name of the guest's node.
+    pub node: String,
+    /// The guest's engine.
+    pub engine: Engine,
+    /// The guest's key.
+    pub key: String,
+}
+
+/// An engine of a node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct EngineStatus {
+    /// The engine.
+    pub engine: Engine,
+    /// The host user who owns the engine, if it is rootless.
+    pub user: Option<u32>,
+    /// The engine's health.
+    pub health: Health,
+    /// What is wrong, and what to do.
+    pub message: Option<String>,
+    /// Seconds since the engine last listed its guests; `None` if it is healthy or has never listed
+    /// them.
+    pub age_s: Option<f64>,
+    /// The number of running guests according to their cgroups, if the engine cannot be queried.
+    pub running: Option<u32>,
+}
+
+impl EngineStatus {
+    /// Returns whether a problem with this engine is worth reporting. An engine that is not running
+    /// and has no known guests is merely installed.
+    pub fn is_reportable(&self) -> bool {
+        self.health != Health::Absent || self.age_s.is_some() || self.running > Some(0)
+    }
+
+    /// Returns a one-sentence description of the engine's problem on `node`, or `None` if there is
+    /// none.
+    pub fn error_message(&self, node: &str) -> Option<String> {
+        let (engine, health, why) = (self.engine, self.health.as_str(), self.message.as_ref()?);
+        let user = self.user.map(|user| format!(" of the user {user}")).unwrap_or_default();
+        let running = self.running.map(|count| format!(", {count} running")).unwrap_or_default();
+        Some(format!("{engine}{user} on {node} ({health}{running}): {why}"))
+    }
+}
+
+/// Returns one guest, with its load history and events.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetGuest {
+    /// Its node.
+    pub node: String,
+    /// Its engine.
+    pub engine: Engine,
+    /// Its key.
+    pub key: String,
+}
+
+impl Operation for GetGuest {
+    type Answer = JsonResponse<GuestDetail>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "guests/{node}/{engine}/{key}";
+    const VERB: Verb = AUDIT;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
+    }
+}
+
+/// A guest with its history.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct GuestDetail {
+    /// The guest.
+    #[serde(flatten)]
+    pub guest: Guest,
+    /// The resource path on which permissions for the guest are granted.
+    pub path: String,
+    /// What is wrong with its engine.
+    pub trouble: Option<String>,
+    /// A description of each action's effect on the guest, by action name.
+    pub effects: BTreeMap<String, String>,
+    /// Load samples of the last ten minutes, one per 15 s, oldest first.
+    pub samples: Vec<Sample>,
+    /// The guest's events since its node's agent started, newest first.
+    pub events: Vec<Moment>,
+}
+
+/// The load of a guest at one time.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Sample {
+    /// CPU usage, in percent of one CPU.
+    pub cpu_percent: Option<f64>,
+    /// Memory usage, in bytes.
+    pub memory_bytes: Option<u64>,
+}
+
+/// Streams all guests, and then each guest again whenever it changes. Changes of load or age do not
+/// count.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct WatchGuests {
+    /// A guest selector, such as `tag:prod state:running`; empty selects all.
+    pub target: String,
+    /// Ignored: a reopened stream starts again with all guests.
+    pub last_event_id: Option<String>,
+    /// How long the stream stays open; `None` for no limit.
+    #[serde(rename = "for")]
+    pub lasts: Option<Span>,
+    /// The number of items after which the stream ends; `None` for no limit.
+    #[serde(deserialize_with = "count")]
+    pub limit: Option<NonZeroU32>,
+}
+
+impl Operation for WatchGuests {
+    type Answer = Streamed<GuestChange>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "guest-changes";
+    const VERB: Verb = AUDIT;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A guest that is new, has changed, or is gone.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct GuestChange {
+    /// Whether the guest no longer exists or no longer matches the selector.
+    pub gone: bool,
+    /// The guest's current or last known state.
+    pub guest: Guest,
+}
+
+impl Item for GuestChange {
+    fn right(&self) -> Option<Right<'_>> {
+        self.guest.right()
+    }
+}
+
+/// Finds the nodes and guests that have an IP address, a MAC address, a name or an id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WhoHas {
+    /// The search term. A name may contain the wildcards `*` and `?`.
+    pub what: String,
+}
+
+impl Operation for WhoHas {
+    type Answer = Listed<Holder>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "who-has";
+    const VERB: Verb = AUDIT;
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A node or guest that matches a search.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Holder {
+    /// The name of the node, or of the guest's node.
+    pub node: String,
+    /// The id of that node.
+    pub node_id: String,
+    /// The matching guest; `None` if the node itself matches.
+    pub guest: Option<Guest>,
+}
+
+impl Item for Holder {
+    fn right(&self) -> Option<Right<'_>> {
+        let of_node = || Some(Verb::audit(Area::Member).on(Resource::Node(&self.node_id)));
+        self.guest.as_ref().map_or_else(of_node, Item::right)
+    }
+}

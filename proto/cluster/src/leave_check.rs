@@ -1,0 +1,223 @@
+//! Data-loss check before a node leaves: finds changes that no other node has stored.
+//!
+//! A leaving node archives its data, and no peer can fetch it afterwards. Nothing is lost if
+//! another member has just confirmed that it has all of it on disk. Otherwise the operator is shown
+//! what would be lost and must confirm.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use peerage_crdt::{Path, Replica, VersionVector};
+use peerage_types::id::NodeId;
+
+use crate::roster::Roster;
+
+/// Maximum number of names listed in a message.
+const NAMED_MAX: usize = 5;
+
+/// Why no other member is known to have this node's data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DataLossReason {
+    /// There is no other member.
+    Last,
+    /// No other member is reachable.
+    Unreached {
+        /// Their names.
+        away: Vec<String>,
+    },
+    /// Other members are reachable, but none confirmed in time that it has the data.
+    Unconfirmed {
+        /// The names of the members that were asked.
+        asked: Vec<String>,
+    },
+}
+
+/// The data that would be lost if the node left now. Displays as a sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    /// The cluster name.
+    pub datacenter: String,
+    /// Why it would be lost.
+    pub lacking: DataLossReason,
+    /// How many documents the node holds.
+    pub documents: usize,
+    /// The documents with changes that are not known to be on any other node.
+    pub unseen: BTreeSet<Path>,
+}
+
+impl Loss {
+    /// Computes what would be lost if this replica's node left now, or `None` if another member has
+    /// `confirmed` that it has everything. `reached` lists the reachable members, and `seen` is the
+    /// version vector of everything known to be on another node.
+    pub fn of(
+        replica: &Replica,
+        reached: &[NodeId],
+        confirmed: bool,
+        seen: &VersionVector,
+    ) -> Option<Self> {
+        let (roster, me) = (Roster::of(replica), replica.node_id());
+        let names = |ids: &mut dyn Iterator<Item = NodeId>| -> Vec<String> {
+            ids.map(|id| roster.name_of(&id)).collect()
+        };
+        let away = names(&mut roster.others(me));
+        let lacking = match (away.is_empty(), reached.is_empty()) {
+            (true, _) => DataLossReason::Last,
+            (false, _) if confirmed => return None,
+            (false, true) => DataLossReason::Unreached { away },
+            (false, false) => {
+                DataLossReason::Unconfirmed { asked: names(&mut reached.iter().copied()) }
+            }
+        };
+        let (unseen, _) = replica.delta(seen);
+        // Changes that another node wrote are on the disk of that node.
+        let own = unseen.iter().filter(|change| change.dot.writer.node == me);
+        let unseen = own.map(|change| &change.path).filter(|path| !path.is_reserved());
+        Some(Self {
+            datacenter: roster.datacenter_name.clone(),
+            lacking,
+            documents: replica.count(),
+            unseen: unseen.cloned().collect(),
+        })
+    }
+
+    /// Returns a hint on what the operator can do.
+    pub fn hint(&self) -> String {
+        let first = match self.lacking {
+            DataLossReason::Last => "`peerage settings export > FILE` keeps the settings",
+            DataLossReason::Unreached { .. } => "bring one of them back, and leave then",
+            DataLossReason::Unconfirmed { .. } => {
+                "look at `peerage members`, and leave once one of them answers"
+            }
+        };
+        format!("{first}; to discard the data: `peerage leave --force`")
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { datacenter, lacking, documents, unseen } = self;
+        let documents = format_count(*documents, "document");
+        match lacking {
+            DataLossReason::Last => {
+                return write!(
+                    f,
+                    "this node is the last member of {datacenter}: if it leaves, the cluster is \
+                     gone, with {documents}"
+                );
+            }
+            DataLossReason::Unreached { away } => write!(
+                f,
+                "no other member of {datacenter} is reachable ({}), so this node's data may exist \
+                 nowhere else: {documents}",
+                format_names(away)
+            )?,
+            DataLossReason::Unconfirmed { asked } => write!(
+                f,
+                "no other member of {datacenter} confirmed that it has this node's data ({} did \
+                 not answer): {documents}",
+                format_names(asked)
+            )?,
+        }
+        if unseen.is_empty() {
+            return Ok(());
+        }
+        let paths: Vec<String> = unseen.iter().map(Path::to_string).collect();
+        write!(
+            f,
+            "; not known to be elsewhere: what was last written here to {}",
+            format_names(&paths)
+        )
+    }
+}
+
+fn format_count(n: usize, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Formats the first few names and the number of remaining ones.
+fn format_names(names: &[String]) -> String {
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let shown = names[..names.len() - more].join(", ");
+    if more == 0 { shown } else { format!("{shown} and {more} more") }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use peerage_crdt::{Actor, Edit, Limits};
+    use peerage_types::id::DataCenterId;
+    use peerage_types::identity::Keypair;
+    use peerage_types::time::Now;
+
+    use super::*;
+    use crate::roster::{datacenter_path, member_path};
+
+    fn key(n: u8) -> Keypair {
+        Keypair::from_seed([n; 32])
+    }
+
+    fn write(replica: &mut Replica, path: Path, edit: Edit) {
+        let actor = Actor { who: "root".into(), via: "test".into() };
+        let now = Now { mono: Duration::ZERO, wall_ms: 1_000 };
+        let (_, outputs) = replica.write(&path, edit, actor, 1, now).expect("within the bounds");
+        replica.committed(&outputs.commit);
+    }
+
+    fn set(replica: &mut Replica, path: &str) {
+        let set = [("x".parse().unwrap(), 1.into())].into();
+        write(replica, path.parse().unwrap(), Edit { set, ..Edit::default() });
+    }
+
+    /// Builds the replica of `pve-1` in a cluster with `members` members.
+    fn member_of(members: u8) -> Replica {
+        let mut replica = Replica::new(DataCenterId([1; 16]), key(1), Limits::default());
+        write(&mut replica, datacenter_path(), Roster::create_cluster_edit("north", 1));
+        for n in 1..=members {
+            let id = key(n).node_id();
+            let name = format!("pve-{n}").parse().unwrap();
+            let edit = Roster::of(&replica).admission(&id, &name, &[], None, 1);
+            write(&mut replica, member_path(&id), edit);
+        }
+        replica
+    }
+
+    #[test]
+    fn last_member_is_warned_that_the_cluster_ends() {
+        let mut last = member_of(1);
+        set(&mut last, "storage/nas1");
+        // No member is left that could have confirmed anything.
+        let loss = Loss::of(&last, &[], true, &VersionVector::default()).expect("all is lost");
+        assert_eq!(
+            loss.to_string(),
+            "this node is the last member of north: if it leaves, the cluster is gone, with 1 \
+             document"
+        );
+        assert!(loss.hint().contains("export") && loss.hint().contains("leave --force"));
+    }
+
+    #[test]
+    fn nothing_is_lost_after_a_peer_confirms() {
+        let replica = member_of(3);
+        let reached = [key(2).node_id()];
+        assert_eq!(Loss::of(&replica, &reached, true, &VersionVector::default()), None);
+        let loss =
+            Loss::of(&replica, &reached, false, &VersionVector::default()).expect("unconfirmed");
+        assert!(loss.to_string().contains("(pve-2 did not answer)"), "{loss}");
+    }
+
+    #[test]
+    fn unreplicated_documents_are_listed() {
+        let mut replica = member_of(3);
+        set(&mut replica, "dns");
+        let seen = replica.durable_vector().clone();
+        (0..7).for_each(|n| set(&mut replica, &format!("storage/nas{n}")));
+        let loss = Loss::of(&replica, &[], false, &seen).expect("nobody is reached");
+        assert_eq!(
+            loss.to_string(),
+            "no other member of north is reachable (pve-2, pve-3), so this node's data may exist \
+             nowhere else: 8 documents; not known to be elsewhere: what was last written here to \
+             storage/nas0, storage/nas1, storage/nas2, storage/nas3, storage/nas4 and 2 more"
+        );
+    }
+}

@@ -1,0 +1,86 @@
+//! Adaptive ACK timeout. It grows with the round-trip time, and after false suspicions caused by
+//! overloaded hosts or packet loss, as in Lifeguard (Dadgar, Phillips, Currey: "Lifeguard: Local
+//! Health Awareness for More Accurate Failure Detection", 2018).
+
+use std::time::Duration;
+
+/// ACK timeout on a short path between healthy hosts.
+const TIMEOUT_MIN: Duration = Duration::from_millis(600);
+
+/// Upper limit to which false suspicions extend the timeout.
+const TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
+/// Minimum timeout, as a multiple of the round-trip time.
+const ROUND_TRIPS: u32 = 4;
+
+/// Maximum head start of direct addresses over relays, if another member is known to reach the node
+/// or a path was lost. Well within the time allowed for a failover.
+const RELAY_DELAY_MAX: Duration = Duration::from_millis(1500);
+
+/// Number of concurrent dials of each kind on a heavily overloaded host.
+const OVERLOADED_DIAL_CONCURRENCY: usize = 2;
+
+/// An ACK timeout that adapts to false suspicions.
+#[derive(Debug, Clone, Copy)]
+pub struct AdaptiveTimeout(Duration);
+
+impl Default for AdaptiveTimeout {
+    fn default() -> Self {
+        Self(TIMEOUT_MIN)
+    }
+}
+
+impl AdaptiveTimeout {
+    /// Returns the timeout for the given round-trip time, scaled by the local overload factor
+    /// `lateness`.
+    pub fn timeout(&self, rtt: Duration, lateness: u32) -> Duration {
+        (self.0 * lateness).min(TIMEOUT_MAX).max(rtt * ROUND_TRIPS)
+    }
+
+    /// Returns the head start of direct addresses before relays are tried. Longer if hosts are
+    /// slow.
+    pub fn relay_delay(&self, lateness: u32) -> Duration {
+        (self.timeout(Duration::ZERO, lateness) / 2).min(RELAY_DELAY_MAX)
+    }
+
+    /// Increases the timeout after a false suspicion.
+    pub fn widen(&mut self) {
+        self.0 = (self.0 * 3 / 2).min(TIMEOUT_MAX);
+    }
+
+    /// Decreases the timeout after a timely ACK.
+    pub fn narrow(&mut self) {
+        self.0 = (self.0 - self.0 / 64).max(TIMEOUT_MIN);
+    }
+}
+
+/// Returns how many of the `places` permits one dial takes, given the local overload factor: one on
+/// a healthy host, more on an overloaded one. Otherwise many handshakes would share the CPU and all
+/// time out.
+pub fn permits_per_dial(places: usize, lateness: u32) -> u32 {
+    // A quarter of the permits is left for dials that have released all but one of theirs.
+    let most = u32::try_from(places * 3 / 4 / OVERLOADED_DIAL_CONCURRENCY).unwrap_or(1).max(1);
+    lateness.saturating_pow(2).min(most)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_grows_with_rtt_and_false_suspicions() {
+        let mut adaptive = AdaptiveTimeout::default();
+        assert_eq!(adaptive.timeout(Duration::from_millis(1), 1), TIMEOUT_MIN);
+        assert_eq!(adaptive.timeout(Duration::from_millis(1), 3), 3 * TIMEOUT_MIN);
+        assert_eq!(adaptive.timeout(Duration::from_secs(1), 1), Duration::from_secs(4));
+        for _ in 0..20 {
+            adaptive.widen();
+        }
+        assert_eq!(adaptive.timeout(Duration::ZERO, 1), TIMEOUT_MAX);
+        assert_eq!(adaptive.timeout(Duration::ZERO, 7), TIMEOUT_MAX);
+        for _ in 0..200 {
+            adaptive.narrow();
+        }
+        assert_eq!(adaptive.timeout(Duration::ZERO, 1), TIMEOUT_MIN);
+    }
+}

@@ -1,0 +1,209 @@
+//! Address book: the known addresses of a node, best first.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use peerage_types::address::Address;
+
+use super::path::Path;
+use crate::roster::ADDRESSES_MAX;
+
+/// Maximum number of addresses tried per node: those in the roster, plus some that only its last
+/// hello listed.
+const ADDRESSES_TRIED_MAX: usize = 2 * ADDRESSES_MAX;
+
+/// The addresses of a node according to the roster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RosterAddrs {
+    /// The node's advertised addresses, best first. Empty for an unknown node.
+    pub told: Vec<Address>,
+    /// Other addresses at which the node was seen, to be tried last.
+    pub seen: Vec<SocketAddr>,
+}
+
+impl RosterAddrs {
+    /// Whether the node is known at all.
+    pub fn is_known(&self) -> bool {
+        !self.told.is_empty()
+    }
+}
+
+impl From<Vec<Address>> for RosterAddrs {
+    fn from(advertised: Vec<Address>) -> Self {
+        Self { told: advertised, seen: Vec::new() }
+    }
+}
+
+/// All address information that this node has about a peer.
+#[derive(Debug, Default)]
+pub(super) struct PeerAddrs {
+    /// The addresses in the peer's last hello, at most [`ADDRESSES_MAX`].
+    advertised: Vec<Address>,
+    /// The advertised addresses in the roster when that hello arrived.
+    roster_at_hello: Vec<Address>,
+    /// The source address of the peer's last inbound direct connection.
+    seen: Option<SocketAddr>,
+    /// The peer's current addresses at which it has been reached since this agent started.
+    proven: BTreeSet<SocketAddr>,
+    /// Whether the peer has sent a hello since this agent started.
+    pub(super) is_met: bool,
+}
+
+impl PeerAddrs {
+    /// Records a peer's hello and the connection's path. `dialled` is whether this node dialled,
+    /// and `known` resolves addresses to their current IP addresses.
+    pub(super) fn record_hello(
+        &mut self,
+        advertised: &[Address],
+        roster: RosterAddrs,
+        path: Path,
+        dialled: bool,
+        known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+    ) {
+        self.is_met = true;
+        self.advertised = advertised.to_vec();
+        self.roster_at_hello.clone_from(&roster.told);
+        let addresses = known(&self.addresses(roster));
+        self.proven.retain(|proven| addresses.contains(proven));
+        if let Path::Direct(address) = path {
+            self.proven.insert(address);
+            if !dialled {
+                self.seen = Some(address);
+            }
+        }
+    }
+
+    /// Returns the peer's addresses, best first, or none if the roster has none (the node is not a
+    /// member).
+    ///
+    /// Those of the last hello precede the roster's until the roster changes. Observed addresses
+    /// come last, because they may be NAT mappings: first the one seen by this node, then those
+    /// seen by the admitting member.
+    pub(super) fn addresses(&self, roster: RosterAddrs) -> Vec<Address> {
+        let RosterAddrs { told: roster, seen } = roster;
+        if roster.is_empty() {
+            return roster;
+        }
+        let (first, second) = if roster == self.roster_at_hello {
+            (&self.advertised, &roster)
+        } else {
+            (&roster, &self.advertised)
+        };
+        let mut addresses = Vec::with_capacity(first.len() + 1);
+        let seen = self.seen.iter().chain(&seen).copied().map(Address::Ip);
+        for address in first.iter().chain(second).cloned().chain(seen) {
+            if addresses.len() < ADDRESSES_TRIED_MAX && !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    }
+
+    /// Whether the peer has been reached at any of these addresses since this agent started.
+    pub(super) fn is_proven(&self, addresses: &[SocketAddr]) -> bool {
+        addresses.iter().any(|address| self.proven.contains(address))
+    }
+}
+
+/// Returns the addresses that are better than the current path, best first.
+///
+/// Only the dialler knows which address it reached, so only it looks for a better one. Otherwise
+/// the two nodes could move the connection back and forth between their preferred addresses. Both
+/// nodes rank a relay below any direct address.
+pub(super) fn better_than(
+    path: Path,
+    dialled: bool,
+    mut addresses: Vec<SocketAddr>,
+) -> Vec<SocketAddr> {
+    match path {
+        Path::Through(_) => addresses,
+        Path::Direct(_) if !dialled => Vec::new(),
+        Path::Direct(address) => {
+            if let Some(rank) = addresses.iter().position(|other| *other == address) {
+                addresses.truncate(rank);
+            }
+            addresses
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_types::id::NodeId;
+
+    use super::*;
+
+    fn at(port: u16) -> SocketAddr {
+        ([192, 0, 2, 1], port).into()
+    }
+
+    fn on(port: u16) -> Address {
+        Address::Ip(at(port))
+    }
+
+    fn named() -> Address {
+        "pve-1.lan:4747".parse().unwrap()
+    }
+
+    fn places(advertised: &[Address]) -> RosterAddrs {
+        advertised.to_vec().into()
+    }
+
+    /// Resolves addresses. Every host name maps to port 7.
+    fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
+        addresses.iter().map(|address| address.ip().unwrap_or(at(7))).collect()
+    }
+
+    #[test]
+    fn hello_addresses_come_first_until_roster_changes() {
+        let mut addrs = PeerAddrs::default();
+        assert_eq!(addrs.addresses(places(&[on(1)])), [on(1)]);
+        let roster = || places(&[on(1), on(3)]);
+        addrs.record_hello(&[named(), on(1)], roster(), Path::Direct(at(9)), false, resolve);
+        assert_eq!(addrs.addresses(roster()), [named(), on(1), on(3), on(9)]);
+        // The roster was corrected since, so its addresses come first, and those of the hello stay
+        // behind them.
+        assert_eq!(addrs.addresses(places(&[on(4)])), [on(4), named(), on(1), on(9)]);
+        // The node is no member any more.
+        assert!(addrs.addresses(RosterAddrs::default()).is_empty());
+    }
+
+    #[test]
+    fn observed_addresses_are_tried_last() {
+        let roster = || RosterAddrs { told: vec![on(1)], seen: vec![at(8)] };
+        let mut addrs = PeerAddrs::default();
+        assert_eq!(addrs.addresses(roster()), [on(1), on(8)]);
+        addrs.record_hello(&[on(2)], roster(), Path::Direct(at(9)), false, resolve);
+        assert_eq!(addrs.addresses(roster()), [on(2), on(1), on(9), on(8)]);
+    }
+
+    #[test]
+    fn address_stays_proven_while_it_is_listed() {
+        let mut addrs = PeerAddrs::default();
+        let roster = || places(&[on(1), on(2)]);
+        addrs.record_hello(&[], roster(), Path::Direct(at(2)), true, resolve);
+        assert!(addrs.is_proven(&[at(1), at(2)]) && !addrs.is_proven(&[at(1)]));
+        addrs.record_hello(&[], roster(), Path::Through(NodeId([1; 32])), true, resolve);
+        assert!(addrs.is_proven(&[at(2)]));
+        addrs.record_hello(&[], places(&[on(1)]), Path::Direct(at(1)), true, resolve);
+        assert!(!addrs.is_proven(&[at(2)]) && addrs.is_proven(&[at(1)]));
+        addrs.record_hello(&[named()], places(&[on(1)]), Path::Direct(at(7)), true, resolve);
+        addrs.record_hello(&[named()], places(&[on(1)]), Path::Direct(at(1)), true, resolve);
+        assert!(addrs.is_proven(&[at(7)]), "its name leads there");
+    }
+
+    #[test]
+    fn better_addresses_rank_above_the_current_path() {
+        let all = || vec![at(1), at(2), at(3)];
+        let direct = |port| Path::Direct(at(port));
+        assert_eq!(better_than(direct(3), true, all()), [at(1), at(2)]);
+        assert!(better_than(direct(1), true, all()).is_empty());
+        // An address that the node no longer has.
+        assert_eq!(better_than(direct(7), true, all()), all());
+        // The node that did not dial looks for nothing better.
+        assert!(better_than(direct(3), false, all()).is_empty());
+        for dialled in [true, false] {
+            assert_eq!(better_than(Path::Through(NodeId([1; 32])), dialled, all()), all());
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Path selection: failover from an unresponsive path, and upgrade to the best working one.
+
+use std::net::SocketAddr;
+use std::slice;
+use std::time::Duration;
+
+use peerage_types::address::Address;
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+
+use super::address_book::{PeerAddrs, RosterAddrs, better_than};
+use super::path::Path;
+
+/// Backoff between failover attempts to an unresponsive peer.
+const FAILOVER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
+
+/// Initial delay before a path upgrade is attempted.
+const UPGRADE_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum delay before trying a better path or one with a larger MTU.
+pub const UPGRADE_DELAY_MAX: Duration = Duration::from_secs(10);
+
+/// Maximum delay before trying addresses at which the peer was never reached. Many hosts have
+/// addresses that are unreachable from here.
+const UNPROVEN_WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// The health of a connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Condition {
+    /// The current path.
+    pub path: Path,
+    /// Whether this node dialled.
+    pub dialled: bool,
+    /// Whether the connection is suspect because the peer does not respond.
+    pub is_doubted: bool,
+    /// Whether the path drops large packets.
+    pub is_stalled: bool,
+}
+
+/// The path change that a connection needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PathAction {
+    /// None: the peer responds, and no path is better.
+    Nothing,
+    /// Fail over to any working path, because this one is unresponsive.
+    Rescue {
+        /// A member that must not be used as the relay.
+        not_through: Option<NodeId>,
+    },
+    /// Move to any other working path, because this one drops large packets. Handshake packets are
+    /// large, so a successful handshake proves that the MTU suffices.
+    Wider,
+    /// Upgrade to a better direct path.
+    Better {
+        /// The addresses to dial, best first.
+        addresses: Vec<Address>,
+        /// The longest wait between two attempts.
+        wait_max: Duration,
+    },
+}
+
+/// Returns the path change that a connection in this condition needs.
+pub(super) fn select_path_action(
+    Condition { path, dialled, is_doubted, is_stalled }: Condition,
+    addrs: &PeerAddrs,
+    roster: RosterAddrs,
+    known: impl Fn(&[Address]) -> Vec<SocketAddr>,
+) -> PathAction {
+    if is_doubted {
+        return PathAction::Rescue { not_through: path.relay() };
+    }
+    if is_stalled {
+        return PathAction::Wider;
+    }
+    let all = addrs.addresses(roster);
+    let better = better_than(path, dialled, known(&all));
+    // A name that does not resolve now may give a direct path later.
+    let is_unknown = |at: &Address| at.name().is_some() && known(slice::from_ref(at)).is_empty();
+    let unknown = all.into_iter().filter(|at| !path.is_direct() && is_unknown(at));
+    let addresses: Vec<Address> = better.iter().copied().map(Address::Ip).chain(unknown).collect();
+    if addresses.is_empty() {
+        return PathAction::Nothing;
+    }
+    let is_near = !path.is_direct() && !better.is_empty();
+    let wait_max = match is_near || addrs.is_proven(&better) {
+        true => UPGRADE_DELAY_MAX,
+        false => UNPROVEN_WAIT_MAX,
+    };
+    PathAction::Better { addresses, wait_max }
+}
+
+/// Counts consecutive failed attempts to move a peer's connection to another path.
+#[derive(Debug, Default)]
+pub struct Attempts {
+    failovers: u32,
+    upgrades: u32,
+}
+
+impl Attempts {
+    /// Records the result of a failover. Returns the delay before the next attempt if the peer was
+    /// not reached.
+    pub fn after_failover(&mut self, is_reached: bool, draw: f64) -> Option<Duration> {
+        if is_reached {
+            *self = Self::default();
+            return None;
+        }
+        let wait = FAILOVER_BACKOFF.jittered_wait(self.failovers, draw);
+        self.failovers = self.failovers.saturating_add(1);
+        Some(wait)
+    }
+
+    /// Returns the delay before the next path upgrade. `falls` is how many consecutive times a path
+    /// failed soon after migrating to it.
+    pub fn upgrade_delay(&self, wait_max: Duration, falls: u32, draw: f64) -> Duration {
+        Backoff::new(UPGRADE_DELAY, wait_max).jittered_wait(self.upgrades.max(falls), draw)
+    }
+
+    /// Records the result of a path upgrade.
+    pub fn after_upgrade(&mut self, has_moved: bool) {
+        let upgrades = if has_moved { 0 } else { self.upgrades.saturating_add(1) };
+        *self = Self { failovers: 0, upgrades };
+    }
+}

@@ -1,0 +1,534 @@
+//! Pre-authentication limits, with capacity reserved for members and for new sources.
+//!
+//! An unauthenticated peer costs about half a millisecond of CPU for the handshake, and a slot
+//! until it authenticates. Handshakes and slots are limited per source first and globally second,
+//! so that no single source can lock others out. When many sources exhaust the global limit, a
+//! source that has rarely connected takes priority over those that connect repeatedly. A [`Source`]
+//! is an IPv4 address or an IPv6 /64, the smallest prefix that one host may have to itself (RFC
+//! 6177).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
+
+/// Handshake rate limit per source.
+pub const PER_SOURCE: RateLimit = RateLimit { per_second: 100.0, burst: 300.0 };
+
+/// Global handshake rate limit. Sources at members' addresses share a second limit of the same
+/// size.
+pub const IN_ALL: RateLimit = RateLimit { per_second: 400.0, burst: 1000.0 };
+
+/// Per-source rate limit on the reserve for new sources. It admits a source that has rarely
+/// connected even when [`IN_ALL`] is exhausted, as long as [`FIRST_IN_ALL`] lasts.
+pub const FIRST_PER_SOURCE: RateLimit = RateLimit { per_second: 0.1, burst: 4.0 };
+
+/// Global rate limit on the reserve for new sources.
+pub const FIRST_IN_ALL: RateLimit = RateLimit { per_second: 100.0, burst: 1000.0 };
+
+/// Maximum number of unauthenticated connections, at about 65 kB of memory each. A closed
+/// connection counts until QUIC has drained it. That takes three probe timeouts (RFC 9000, section
+/// 10.2), which the peer can stretch by responding slowly.
+pub const OPEN_MAX: usize = 384;
+
+/// Number of the [`OPEN_MAX`] connections reserved for sources that have rarely connected.
+pub const OPEN_FOR_FIRST: usize = 96;
+
+/// Maximum number of unauthenticated connections from members' addresses. Higher than [`OPEN_MAX`],
+/// because all members may start at once.
+pub const OPEN_OF_MEMBERS_MAX: usize = 1024;
+
+/// Number of open connections from which each network is limited to [`OPEN_EACH_MAX`], so that a
+/// few networks cannot use up the rest. A network is an IPv4 address or an IPv6 /48, the largest
+/// prefix that one site usually has (RFC 6177).
+pub const OPEN_CROWDED: usize = 256;
+
+/// See [`OPEN_CROWDED`].
+pub const OPEN_EACH_MAX: usize = 8;
+
+/// Maximum number of sources with their own token buckets. The fullest buckets are evicted first,
+/// because those sources lose nothing by getting new ones.
+pub const SOURCES_MAX: usize = 4096;
+
+/// The origin of a connection: the smallest address range that one host may have to itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Source {
+    /// An IPv4 address.
+    V4(Ipv4Addr),
+    /// The first 64 bits of an IPv6 address.
+    V6([u8; 8]),
+}
+
+impl Source {
+    /// Returns the site's network: the IPv4 address, or the IPv6 /48.
+    pub fn network(self) -> Self {
+        match self {
+            Self::V4(_) => self,
+            Self::V6([a, b, c, d, e, f, ..]) => Self::V6([a, b, c, d, e, f, 0, 0]),
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::V4(address) => write!(f, "{address}"),
+            Self::V6([a, b, c, d, e, g, h, i]) => {
+                let first = u64::from_be_bytes([*a, *b, *c, *d, *e, *g, *h, *i]);
+                write!(f, "{}", Ipv6Addr::from(u128::from(first) << 64))
+            }
+        }
+    }
+}
+
+impl From<IpAddr> for Source {
+    fn from(address: IpAddr) -> Self {
+        match address.to_canonical() {
+            IpAddr::V4(address) => Self::V4(address),
+            IpAddr::V6(address) => {
+                Self::V6(*address.octets().first_chunk().expect("an address has 16 bytes"))
+            }
+        }
+    }
+}
+
+/// The token buckets of one source.
+#[derive(Debug, Clone, Copy)]
+struct SourceBuckets {
+    all: TokenBucket,
+    first: TokenBucket,
+}
+
+impl SourceBuckets {
+    fn full(now: Duration) -> Self {
+        Self {
+            all: TokenBucket::full(PER_SOURCE, now),
+            first: TokenBucket::full(FIRST_PER_SOURCE, now),
+        }
+    }
+
+    fn refill(&mut self, now: Duration) {
+        self.all.refill(PER_SOURCE, now);
+        self.first.refill(FIRST_PER_SOURCE, now);
+    }
+
+    /// Returns the sum of the two buckets' fill ratios.
+    fn fill_ratio(&self) -> f64 {
+        self.all.fill_ratio(PER_SOURCE) + self.first.fill_ratio(FIRST_PER_SOURCE)
+    }
+}
+
+/// Limits the handshake rate (per source, globally, and for members' addresses) and the number of
+/// unauthenticated connections.
+#[derive(Debug)]
+pub struct HandshakeLimiter {
+    sources: BTreeMap<Source, SourceBuckets>,
+    general: TokenBucket,
+    first: TokenBucket,
+    members: TokenBucket,
+    open_general: OpenConnections,
+    open_members: OpenConnections,
+}
+
+/// Counts of open unauthenticated connections, by network.
+#[derive(Debug, Default)]
+struct OpenConnections {
+    /// Invariant: the sum of `of_network`.
+    all: usize,
+    of_network: BTreeMap<Source, usize>,
+}
+
+impl OpenConnections {
+    /// Whether `source` may open another connection under a total limit of `most`.
+    fn has_capacity(&self, source: Source, most: usize) -> bool {
+        let own = self.of_network.get(&source.network()).copied().unwrap_or(0);
+        self.all < most && (self.all < OPEN_CROWDED || own < OPEN_EACH_MAX)
+    }
+
+    fn enter(&mut self, source: Source) {
+        self.all += 1;
+        *self.of_network.entry(source.network()).or_default() += 1;
+    }
+
+    fn leave(&mut self, source: Source) {
+        if let Some(own) = self.of_network.get_mut(&source.network()) {
+            self.all -= 1;
+            *own -= 1;
+            if *own == 0 {
+                self.of_network.remove(&source.network());
+            }
+        }
+    }
+}
+
+/// The quota that a connection is charged to until it authenticates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PreauthPool {
+    /// Connections from any source.
+    Strangers,
+    /// Connections from members' addresses.
+    Members,
+}
+
+impl HandshakeLimiter {
+    /// Creates a limiter with full buckets.
+    pub fn new(now: Duration) -> Self {
+        let full = TokenBucket::full(IN_ALL, now);
+        let first = TokenBucket::full(FIRST_IN_ALL, now);
+        Self {
+            sources: BTreeMap::new(),
+            general: full,
+            first,
+            members: full,
+            open_general: OpenConnections::default(),
+            open_members: OpenConnections::default(),
+        }
+    }
+
+    /// Admits a handshake from `source` and counts its connection as open until
+    /// [`HandshakeLimiter::end`]. Returns `None` if a limit is reached. `is_members` reports whether a
+    /// member has an address at this source, and is called only if needed.
+    pub fn begin(
+        &mut self,
+        source: Source,
+        is_members: impl FnOnce() -> bool,
+        now: Duration,
+    ) -> Option<PreauthPool> {
+        self.general.refill(IN_ALL, now);
+        self.first.refill(FIRST_IN_ALL, now);
+        self.members.refill(IN_ALL, now);
+        if !self.sources.contains_key(&source) && self.sources.len() >= SOURCES_MAX {
+            self.evict_idle_sources(now);
+        }
+        let own = self.sources.entry(source).or_insert(SourceBuckets::full(now));
+        own.refill(now);
+        if !own.all.has_one() {
+            return None;
+        }
+        let has_capacity = |most| self.open_general.has_capacity(source, most);
+        let (shared, among) = if self.general.has_one() && has_capacity(OPEN_MAX - OPEN_FOR_FIRST) {
+            (&mut self.general, PreauthPool::Strangers)
+        } else if self.members.has_one()
+            && self.open_members.has_capacity(source, OPEN_OF_MEMBERS_MAX)
+            && is_members()
+        {
+            (&mut self.members, PreauthPool::Members)
+        } else if self.first.has_one() && own.first.has_one() && has_capacity(OPEN_MAX) {
+            (&mut self.first, PreauthPool::Strangers)
+        } else {
+            return None;
+        };
+        shared.take();
+        own.all.take();
+        own.first.take_at_most_one();
+        self.open(among).enter(source);
+        Some(among)
+    }
+
+    /// Releases a connection, after it has authenticated or QUIC has drained it.
+    pub fn end(&mut self, source: Source, among: PreauthPool) {
+        self.open(among).leave(source);
+    }
+
+    fn open(&mut self, among: PreauthPool) -> &mut OpenConnections {
+        match among {
+            PreauthPool::Strangers => &mut self.open_general,
+            PreauthPool::Members => &mut self.open_members,
+        }
+    }
+
+    /// Whether to require address validation (RFC 9000, section 8.1.2): half of the global or this
+    /// source's burst is used, or a quarter of the connections. A peer that spoofs another host's
+    /// address can therefore use up no more than that half.
+    pub fn needs_address_validation(&self, source: Source) -> bool {
+        let own = self.sources.get(&source);
+        self.general.fill_ratio(IN_ALL) < 0.5
+            || own.is_some_and(|own| own.all.fill_ratio(PER_SOURCE) < 0.5)
+            || self.open_general.all + self.open_members.all >= OPEN_MAX / 4
+    }
+
+    /// Evicts the half of the sources that have the fullest buckets.
+    fn evict_idle_sources(&mut self, now: Duration) {
+        self.sources.values_mut().for_each(|own| own.refill(now));
+        let mut left: Vec<f64> = self.sources.values().map(SourceBuckets::fill_ratio).collect();
+        left.sort_by(f64::total_cmp);
+        let median = left[left.len() / 2];
+        self.sources.retain(|_, own| own.fill_ratio() < median);
+    }
+}
+
+/// Slots for unauthenticated peers. When all are in use, a new peer evicts the oldest slot of the
+/// sources that hold the most, unless its own source holds as many. Many sources with one slot each
+/// therefore cannot lock others out: each keeps its slot only until all slots have turned over.
+///
+/// [`IN_ALL`] and [`FIRST_IN_ALL`] allow 500 handshakes per second, plus their bursts. That could
+/// turn the slots over continuously, so members have separate slots.
+#[derive(Debug)]
+pub struct PreauthSlots {
+    most: usize,
+    next: u64,
+    taken: BTreeMap<u64, Source>,
+    of_source: BTreeMap<Source, usize>,
+}
+
+/// An acquired slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AcquiredSlot {
+    /// The slot's ID. IDs increase in order of acquisition.
+    pub place: u64,
+    /// The slot that was evicted for this one.
+    pub instead_of: Option<u64>,
+}
+
+impl PreauthSlots {
+    /// Creates `most` free slots.
+    pub fn new(most: usize) -> Self {
+        Self { most, next: 0, taken: BTreeMap::new(), of_source: BTreeMap::new() }
+    }
+
+    /// Returns the number of slots in use.
+    pub fn taken(&self) -> usize {
+        self.taken.len()
+    }
+
+    /// Acquires a slot for `source`. Returns `None` if all are in use and no source holds more than
+    /// this one.
+    pub fn take(&mut self, source: Source) -> Option<AcquiredSlot> {
+        let mut instead_of = None;
+        if self.taken.len() >= self.most {
+            let own = self.of_source.get(&source).copied().unwrap_or(0);
+            let most = self.of_source.values().copied().max()?;
+            if most <= own {
+                return None;
+            }
+            let mut theirs =
+                self.taken.iter().filter(|(_, source)| self.of_source[*source] == most);
+            instead_of = theirs.next().map(|(place, _)| *place);
+            self.leave(instead_of?);
+        }
+        let place = self.next;
+        self.next += 1;
+        self.taken.insert(place, source);
+        *self.of_source.entry(source).or_default() += 1;
+        Some(AcquiredSlot { place, instead_of })
+    }
+
+    /// Releases a slot. Does nothing if it is already released.
+    pub fn leave(&mut self, place: u64) {
+        let Some(source) = self.taken.remove(&place) else { return };
+        if let Some(held) = self.of_source.get_mut(&source) {
+            *held -= 1;
+            if *held == 0 {
+                self.of_source.remove(&source);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv6Addr;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn source(n: u32) -> Source {
+        Source::from(IpAddr::from(Ipv4Addr::from_bits(0x0a00_0000 + n)))
+    }
+
+    fn at(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    /// Begins a handshake and ends it immediately. Returns whether it was admitted.
+    fn try_handshake(
+        handshakes: &mut HandshakeLimiter,
+        source: Source,
+        is_members: bool,
+        now: Duration,
+    ) -> bool {
+        let begun = handshakes.begin(source, || is_members, now);
+        if let Some(among) = begun {
+            handshakes.end(source, among);
+        }
+        begun.is_some()
+    }
+
+    /// The peer controls how long QUIC keeps a closed connection. Without the limit, 2,000 at once
+    /// or 400 per second grow an agent by 58 MB.
+    #[test]
+    fn unauthenticated_connections_count_until_drained() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut begin = |n, is_member| handshakes.begin(source(n), || is_member, at(0));
+        let of_one = (0..290).filter(|_| begin(1, false).is_some()).count();
+        assert_eq!(of_one, OPEN_CROWDED);
+        let of_two = (0..290).filter(|_| begin(2, false).is_some()).count();
+        assert_eq!(of_two, OPEN_EACH_MAX, "a few networks cannot use up what is left");
+        let of_many = (0..2_000).filter(|n| begin(10 + n % 320, false).is_some()).count();
+        assert_eq!(of_one + of_two + of_many, OPEN_MAX);
+        assert_eq!(begin(5_000, true), Some(PreauthPool::Members));
+        handshakes.end(source(1), PreauthPool::Strangers);
+        assert!(handshakes.begin(source(5_001), || false, at(0)).is_some());
+        assert!(handshakes.begin(source(5_002), || false, at(0)).is_none());
+    }
+
+    /// Spoofed sources can hold connections open by faking a long round trip while releasing their
+    /// slots immediately, so open connections must trigger address validation too.
+    #[test]
+    fn quarter_of_connections_triggers_address_validation() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        for n in 0..OPEN_MAX / 4 {
+            assert!(!handshakes.needs_address_validation(source(9_000)), "{n}");
+            let ms = at(n as u64 * 1_000);
+            assert!(handshakes.begin(source(n as u32), || false, ms).is_some());
+        }
+        assert!(handshakes.needs_address_validation(source(9_000)));
+    }
+
+    #[test]
+    fn connections_are_counted_per_ipv6_site() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        let host =
+            |site: u16, n: u16| Source::from(IpAddr::from([0x2001, 0xdb8, site, n, 0, 0, 0, 1]));
+        let of_one = (0..300).filter(|n| handshakes.begin(host(1, *n), || false, at(0)).is_some());
+        assert_eq!(of_one.count(), OPEN_CROWDED);
+        assert!(handshakes.begin(host(2, 0), || false, at(0)).is_some());
+        handshakes.end(host(1, 9), PreauthPool::Strangers);
+        assert_eq!(handshakes.open_general.all, OPEN_CROWDED);
+    }
+
+    #[test]
+    fn new_source_gets_a_reserved_connection() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut held = Vec::new();
+        for n in 0..1_000 {
+            let among = handshakes.begin(source(n % 50), || false, at(0));
+            held.extend(among.map(|among| (source(n % 50), among)));
+        }
+        assert_eq!(held.len(), OPEN_MAX - OPEN_FOR_FIRST);
+        assert!(handshakes.begin(source(9_000), || false, at(0)).is_some());
+        assert!(handshakes.begin(source(0), || false, at(0)).is_none());
+        for (source, among) in held {
+            handshakes.end(source, among);
+        }
+        assert_eq!(handshakes.open_general.all, 1);
+        assert_eq!(handshakes.open_general.of_network.len(), 1);
+    }
+
+    #[test]
+    fn source_is_ipv4_address_or_ipv6_prefix() {
+        let of = |text: &str| Source::from(text.parse::<IpAddr>().unwrap());
+        assert_eq!(of("::ffff:10.0.0.1"), of("10.0.0.1"));
+        assert_ne!(of("10.0.0.1"), of("10.0.0.2"));
+        assert_eq!(of("2001:db8:0:1::5"), of("2001:db8:0:1:ffff::"));
+        assert_ne!(of("2001:db8:0:1::5"), of("2001:db8:0:2::5"));
+        assert_ne!(of("::"), Source::from(IpAddr::V6(Ipv6Addr::from([1; 16]))));
+    }
+
+    /// One address must not be able to exhaust the global limit of 400 handshakes per second.
+    #[test]
+    fn one_source_cannot_exhaust_the_global_limit() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut begin = |n, ms| try_handshake(&mut handshakes, source(n), false, at(ms));
+        let greedy = (0..60_000).filter(|ms| begin(1, *ms)).count();
+        assert!((6200..=6400).contains(&greedy), "{greedy}");
+        assert!((0..100).all(|n| begin(100 + n, 60_000)), "the others come in all the same");
+    }
+
+    #[test]
+    fn members_are_admitted_when_global_limit_is_exhausted() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        assert!(!handshakes.needs_address_validation(source(1)));
+        let admitted =
+            (0..5000).filter(|n| try_handshake(&mut handshakes, source(*n), false, at(0))).count();
+        assert_eq!(admitted, (IN_ALL.burst + FIRST_IN_ALL.burst) as usize);
+        assert!(handshakes.needs_address_validation(source(9999)));
+        let members = (5000..9000)
+            .filter(|n| try_handshake(&mut handshakes, source(*n), true, at(0)))
+            .count();
+        assert_eq!(members, IN_ALL.burst as usize);
+        assert!(handshakes.sources.len() <= SOURCES_MAX);
+    }
+
+    /// 200 addresses that exhaust the global limit must not lock out a joiner with an invitation.
+    #[test]
+    fn new_source_has_priority_over_repeat_sources() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        let mut turned_away = 0;
+        for ms in 0..60_000 {
+            for n in 0..5 {
+                let again = source(((ms * 5 + n) % 200) as u32);
+                turned_away += u64::from(!try_handshake(&mut handshakes, again, false, at(ms)));
+            }
+            if ms % 100 == 99 {
+                let newcomer = source(1_000 + ms as u32);
+                assert!(try_handshake(&mut handshakes, newcomer, false, at(ms)), "at {ms} ms");
+            }
+        }
+        assert!(turned_away > 200_000, "{turned_away}");
+    }
+
+    #[test]
+    fn busy_sources_survive_eviction() {
+        let mut handshakes = HandshakeLimiter::new(at(0));
+        while try_handshake(&mut handshakes, source(0), true, at(0)) {}
+        for n in 1..20_000 {
+            try_handshake(&mut handshakes, source(n), true, at(1));
+        }
+        assert!(!try_handshake(&mut handshakes, source(0), true, at(1)));
+        assert!(handshakes.sources.len() <= SOURCES_MAX);
+    }
+
+    #[test]
+    fn largest_holder_loses_its_oldest_slot() {
+        let mut places = PreauthSlots::new(4);
+        let of = |places: &mut PreauthSlots, n| places.take(source(n));
+        let first: Vec<u64> = (0..4).map(|_| of(&mut places, 1).unwrap().place).collect();
+        assert_eq!(of(&mut places, 1), None, "it takes none from itself");
+        assert_eq!(of(&mut places, 2).unwrap().instead_of, Some(first[0]));
+        assert_eq!(of(&mut places, 3).unwrap().instead_of, Some(first[1]));
+        assert_eq!(of(&mut places, 1), None);
+        assert_eq!(of(&mut places, 4).unwrap().instead_of, Some(first[2]));
+        places.leave(first[0]);
+        assert_eq!(places.taken(), 4, "it was given up before");
+        places.leave(first[3]);
+        assert_eq!(of(&mut places, 5).unwrap().instead_of, None);
+    }
+
+    /// Sources that fill all slots with one each must not lock out everyone else.
+    #[test]
+    fn oldest_slot_is_evicted_when_sources_are_tied() {
+        let mut places = PreauthSlots::new(4);
+        let first: Vec<u64> = (0..4).map(|n| places.take(source(n)).unwrap().place).collect();
+        assert_eq!(places.take(source(3)), None, "it has as many as anybody");
+        for (n, oldest) in first.iter().enumerate() {
+            let taken = places.take(source(10 + n as u32)).unwrap();
+            assert_eq!(taken.instead_of, Some(*oldest));
+        }
+        assert_eq!(places.taken(), 4);
+    }
+
+    proptest! {
+        #[test]
+        fn slot_count_is_bounded_and_consistent(
+            steps in prop::collection::vec((0u32..5, any::<bool>(), any::<prop::sample::Index>()), 0..200),
+        ) {
+            let mut places = PreauthSlots::new(7);
+            let mut held: Vec<u64> = Vec::new();
+            for (n, leaves, which) in steps {
+                if leaves && !held.is_empty() {
+                    places.leave(held.swap_remove(which.index(held.len())));
+                } else if let Some(taken) = places.take(source(n)) {
+                    held.retain(|place| Some(*place) != taken.instead_of);
+                    held.push(taken.place);
+                }
+                prop_assert_eq!(places.taken(), held.len());
+                prop_assert!(held.len() <= 7);
+                prop_assert_eq!(places.of_source.values().sum::<usize>(), held.len());
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Membership proofs: the signed changes that show a peer that a node is, or no longer is, a
+//! member.
+
+use peerage_crdt::{Replica, SignedChange};
+use peerage_types::id::NodeId;
+
+use super::precedence::{admission_of, changes_setting};
+use super::records::{ADMITTED, AGAIN, LEFT, member_at};
+use super::{Member, MembershipState, Roster, member_path, removal};
+
+/// Whether a change admits a node.
+pub fn is_admission(change: &SignedChange) -> bool {
+    member_at(&change.path).is_some()
+        && [ADMITTED, AGAIN].iter().any(|f| change.set.contains_key(*f))
+}
+
+/// Returns the chain of admissions that proves a node's membership to a peer that does not know it:
+/// the node's admission, its admitter's, and so on towards the founder. At most `links` changes,
+/// the node's own last.
+pub fn admission_chain(replica: &Replica, node: &NodeId, links: usize) -> Vec<SignedChange> {
+    let mut chain = Vec::new();
+    let mut next = *node;
+    while chain.len() < links {
+        let document = replica.document(&member_path(&next));
+        let Some(change) = document.and_then(|document| admission_of(next, document)) else {
+            break;
+        };
+        chain.push(change.clone());
+        if change.dot.writer.node == next {
+            break;
+        }
+        next = change.dot.writer.node;
+    }
+    chain.reverse();
+    chain
+}
+
+/// Returns the changes that prove the end of a node's membership, with the one on its own record
+/// last. Empty for a current member. Any node that merges them reaches the same result.
+pub fn departure_proof(replica: &Replica, roster: &Roster, node: &NodeId) -> Vec<SignedChange> {
+    let Some(member) = roster.member(node) else { return Vec::new() };
+    match member.standing {
+        MembershipState::Member => Vec::new(),
+        MembershipState::Left(_) => {
+            let document = replica.document(&member_path(node));
+            let left = document.into_iter().flat_map(|document| changes_setting(document, LEFT));
+            left.filter(|change| change.dot.writer.node == *node)
+                .last()
+                .cloned()
+                .into_iter()
+                .collect()
+        }
+        MembershipState::Removed(_) => removal::removal_proof(replica, roster, member),
+    }
+}
+
+/// Filters `changes` down to leaves and removals, plus the admissions of the removers. Empty if
+/// none of them ends the membership of `node`.
+pub fn filter_departure_proof(mut changes: Vec<SignedChange>, node: &NodeId) -> Vec<SignedChange> {
+    let path = member_path(node);
+    let is_left = |change: &SignedChange| change.path == path && change.set.contains_key(LEFT);
+    let removals = changes.iter().filter(|change| removal::is_removal(change));
+    let writers: Vec<_> = removals.map(|removal| member_path(&removal.dot.writer.node)).collect();
+    let ends = |change: &SignedChange| removal::is_removal(change) || is_left(change);
+    if !changes.iter().any(|change| change.path == path && ends(change)) {
+        return Vec::new();
+    }
+    changes
+        .retain(|change| ends(change) || (is_admission(change) && writers.contains(&change.path)));
+    changes
+}
+
+/// Returns the latest `most` admissions of current members that `node` wrote, oldest first.
+pub fn admissions_by(
+    replica: &Replica,
+    roster: &Roster,
+    node: &NodeId,
+    most: usize,
+) -> Vec<SignedChange> {
+    let theirs = roster.current().filter(|member| member.admitted_by == *node);
+    let admission = |member: &Member| {
+        admission_of(member.id, replica.document(&member_path(&member.id))?).cloned()
+    };
+    let mut admissions: Vec<_> = theirs.filter_map(admission).collect();
+    admissions.sort_by_key(|change| change.stamp());
+    let surplus = admissions.len().saturating_sub(most);
+    admissions.split_off(surplus)
+}

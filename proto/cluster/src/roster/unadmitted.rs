@@ -1,0 +1,36 @@
+//! Finds keys that no member admitted. A compromised member can invent keys, sign with them, and
+//! have them admit each other. Nodes accept these changes like any others from a member, because
+//! they could diverge otherwise. The changes are therefore listed and reverted together with a
+//! node's audit log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::Replica;
+use peerage_types::id::NodeId;
+
+use super::precedence::{changes_setting, is_founding};
+use super::records::{ADMITTED, AGAIN, member_at};
+
+/// Returns the signing keys that have no admission chain to the founder. Empty if this node's own
+/// chain is incomplete, because the result would be unreliable.
+pub fn unadmitted_signers(replica: &Replica) -> BTreeSet<NodeId> {
+    let (mut admitted_by, mut next) = (BTreeMap::<NodeId, Vec<NodeId>>::new(), Vec::new());
+    for (path, document) in replica.documents("@member/") {
+        let Some(node) = member_at(path) else { continue };
+        for admission in changes_setting(document, ADMITTED).chain(changes_setting(document, AGAIN))
+        {
+            let by = admission.dot.writer.node;
+            admitted_by.entry(by).or_default().push(node);
+            next.extend(is_founding(admission).then_some(by));
+        }
+    }
+    let mut known = BTreeSet::new();
+    while let Some(node) = next.pop() {
+        known.insert(node);
+        next.extend(admitted_by.remove(&node).unwrap_or_default());
+    }
+    if !known.contains(&replica.node_id()) {
+        return BTreeSet::new();
+    }
+    replica.signers().chain(admitted_by.into_keys()).filter(|node| !known.contains(node)).collect()
+}

@@ -1,0 +1,84 @@
+//! Signed proof that two agents with the same key are running at once (duplicate identity).
+//!
+//! A node that receives such a proof stands down, so only a signature by its own key counts. The
+//! proof includes the random number that the receiver chose at startup, so an earlier run on the
+//! same host cannot have signed it.
+
+use peerage_types::codec;
+use peerage_types::id::NodeId;
+use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+
+use super::BootId;
+
+/// Maximum size of an encoded [`DuplicateIdentityProof`], in bytes.
+const BYTES_MAX: usize = 256;
+
+/// A statement that a running agent signs for another agent with the same key, to prove that both
+/// are alive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DuplicateIdentityProof {
+    #[serde(rename = "o")]
+    own: BootId,
+    #[serde(rename = "s")]
+    signature: ByteArray<SIGNATURE_LEN>,
+}
+
+impl DuplicateIdentityProof {
+    /// Signs a proof from the run `own` to the run `other`.
+    pub fn sign(key: &Keypair, own: BootId, other: BootId) -> Self {
+        let signature = ByteArray::new(key.sign(Domain::Twin, &codec::encode(&(own, other))));
+        Self { own, signature }
+    }
+
+    /// Whether this proves to the run `own` of `node` that an earlier-started agent with its key is
+    /// still alive.
+    pub fn proves_earlier_duplicate(&self, node: NodeId, own: BootId) -> bool {
+        let payload = codec::encode(&(self.own, own));
+        self.own < own && node.verify(Domain::Twin, &payload, &self.signature).is_ok()
+    }
+
+    /// Encodes the proof, for use as evidence in a refusal.
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes a proof. Returns `None` if the input is malformed.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode(bytes, BYTES_MAX).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn start(boot: u64, instance: u64) -> BootId {
+        BootId { boot, instance }
+    }
+
+    #[test]
+    fn only_fresh_proof_from_earlier_boot_is_valid() {
+        let (key, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
+        let (node, own) = (key.node_id(), start(7, 99));
+        let word = DuplicateIdentityProof::sign(&key, start(6, 5), own);
+        assert_eq!(DuplicateIdentityProof::decode(&word.encode()), Some(word.clone()));
+        assert!(word.proves_earlier_duplicate(node, own));
+
+        // A replayed proof from before the node's last restart.
+        assert!(!word.proves_earlier_duplicate(node, start(7, 100)));
+        assert!(
+            !DuplicateIdentityProof::sign(&other, start(6, 5), own)
+                .proves_earlier_duplicate(node, own)
+        );
+        // Anyone can ask a node to sign a proof for any boot ID, including its own.
+        assert!(!DuplicateIdentityProof::sign(&key, own, own).proves_earlier_duplicate(node, own));
+        assert!(
+            !DuplicateIdentityProof::sign(&key, start(8, 1), own)
+                .proves_earlier_duplicate(node, own)
+        );
+        let forged = DuplicateIdentityProof { own: start(5, 5), ..word };
+        assert!(!forged.proves_earlier_duplicate(node, own));
+    }
+}

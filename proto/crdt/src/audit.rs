@@ -1,0 +1,310 @@
+//! The audit log of a node: every change that it signed, whichever actor the change names, and the
+//! edits that revert them.
+//!
+//! A change's time is chosen by its writer. A compromised host can backdate changes, but not to
+//! before what they replace. So a change is treated as no older than any change that its writer had
+//! seen or written before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_types::id::NodeId;
+
+use super::change::{QUOTED_FIELD, SignedChange};
+use super::commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX};
+use super::document::UndoPlan;
+use super::path::Path;
+use super::vector::{Dot, Writer};
+use super::write::Edit;
+use super::{FIELDS_MAX, Replica};
+
+/// Approximate size of a change, excluding its fields.
+const CHANGE_OVERHEAD_BYTES: usize = 1024;
+
+/// The set of changes that a node has signed since a given time.
+#[derive(Debug, Clone)]
+pub struct AuditScope {
+    node: NodeId,
+    /// For each incarnation of the node, the first sequence number in scope.
+    from: BTreeMap<Writer, u64>,
+    /// Earlier changes that are dated in the future. They imply nothing about the time of later
+    /// changes.
+    future_dated: BTreeSet<Dot>,
+    /// Other nodes, all of whose changes are in scope.
+    others: BTreeSet<NodeId>,
+}
+
+impl AuditScope {
+    /// Selects the changes that `node` has signed since `since_ms`. Both times are in milliseconds
+    /// since the Unix epoch.
+    pub fn of(replica: &Replica, node: NodeId, since_ms: u64, now_ms: u64) -> Self {
+        let mut scope = Self {
+            node,
+            from: BTreeMap::new(),
+            future_dated: BTreeSet::new(),
+            others: BTreeSet::new(),
+        };
+        for change in replica.signed_by(node) {
+            let Dot { writer, seq } = change.dot;
+            if scope.from.contains_key(&writer) {
+                continue;
+            }
+            let seen = change.based_on.values().flatten().chain(&change.removals_seen);
+            let seen = seen.filter_map(|dot| replica.change(dot)).map(|seen| seen.at);
+            let mut times = seen.chain([change.at]).map(|at| at.wall_ms());
+            if times.any(|at_ms| (since_ms..=now_ms).contains(&at_ms)) {
+                scope.from.insert(writer, seq);
+            } else if change.at.wall_ms() > now_ms {
+                scope.future_dated.insert(change.dot);
+            }
+        }
+        scope
+    }
+
+    /// Adds every change that these other nodes have signed, at any time.
+    #[must_use]
+    pub fn with_signers(self, mut others: BTreeSet<NodeId>) -> Self {
+        others.remove(&self.node);
+        Self { others, ..self }
+    }
+
+    /// Returns whether the change with this dot is in scope.
+    pub fn contains(&self, dot: &Dot) -> bool {
+        self.from.get(&dot.writer).is_some_and(|from| dot.seq >= *from)
+            || self.future_dated.contains(dot)
+            || self.others.contains(&dot.writer.node)
+    }
+
+    /// Returns the stored changes in scope, for both settings and system records. Changes that
+    /// survive only as quotations are included regardless of their time.
+    pub fn changes<'r>(&self, replica: &'r Replica) -> impl Iterator<Item = &'r SignedChange> {
+        let keys = self.others.iter().chain([&self.node]);
+        let signed = keys
+            .flat_map(|key| replica.signed_by(*key))
+            .filter(|change| self.contains(&change.dot));
+        let quoting =
+            replica.documents("@member/").flat_map(|(_, record)| record.siblings(QUOTED_FIELD));
+        let is_theirs = |change: &&SignedChange| {
+            let signer = change.dot.writer.node;
+            (signer == self.node || self.others.contains(&signer))
+                && !replica.change(&change.dot).is_some_and(|kept| kept.is_same_change(change))
+        };
+        let quoted = quoting.filter_map(SignedChange::quoted).filter(is_theirs);
+        signed
+            .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
+    }
+
+    /// Returns the plan that undoes these changes in each settings document, optionally only at or
+    /// below a path.
+    pub fn undo_plans<'r>(
+        &self,
+        replica: &'r Replica,
+        below: Option<&Path>,
+    ) -> impl Iterator<Item = (&'r Path, UndoPlan)> {
+        let paths = self.changes(replica).map(|change| &change.path);
+        let is_selected = |path: &&Path| {
+            !path.is_reserved() && below.is_none_or(|below| path.is_at_or_below(below))
+        };
+        let paths: BTreeSet<&Path> = paths.filter(is_selected).collect();
+        paths.into_iter().filter_map(|path| {
+            let undoing = replica.document(path)?.undo_plan(|dot| self.contains(dot));
+            (undoing != UndoPlan::default()).then_some((path, undoing))
+        })
+    }
+
+    /// Returns as many undo edits as fit in one commit, reserving space for `others` more changes.
+    /// Once these are written, the next call returns the rest.
+    pub fn undo_edits(
+        &self,
+        replica: &Replica,
+        below: Option<&Path>,
+        others: usize,
+    ) -> Vec<(Path, Edit)> {
+        let edits = self.undo_plans(replica, below).filter_map(|(path, undoing)| {
+            let edit = undoing.into_edit();
+            edit.map(|edit| (path.clone(), edit))
+        });
+        take_one_commit(edits, others)
+    }
+}
+
+/// Takes as many of `edits` as fit in one commit, reserving space for `others` more changes.
+pub fn take_one_commit(
+    edits: impl Iterator<Item = (Path, Edit)>,
+    others: usize,
+) -> Vec<(Path, Edit)> {
+    let mut bytes = 0;
+    let fits = |(_, edit): &(Path, Edit)| {
+        let values = edit.set.values().map(|value| value.to_string().len());
+        bytes += CHANGE_OVERHEAD_BYTES + values.sum::<usize>();
+        bytes <= COMMIT_BYTES_MAX / 2
+    };
+    edits.take(COMMIT_CHANGES_MAX.saturating_sub(others)).take_while(fits).collect()
+}
+
+impl UndoPlan {
+    /// Converts the plan into an edit of at most [`FIELDS_MAX`] fields. Returns `None` if there is
+    /// nothing to undo.
+    fn into_edit(self) -> Option<Edit> {
+        let set: BTreeMap<_, _> = self.set.into_iter().take(FIELDS_MAX).collect();
+        let unset: BTreeSet<_> = self.unset.into_iter().take(FIELDS_MAX - set.len()).collect();
+        let is_empty = set.is_empty() && unset.is_empty();
+        (!is_empty).then(|| Edit { set, unset, ..Edit::default() })
+    }
+}
+
+impl Replica {
+    /// Returns the nodes that signed the stored changes.
+    pub fn signers(&self) -> impl Iterator<Item = NodeId> {
+        self.by_node.keys().copied()
+    }
+
+    /// Returns the stored changes of a node, grouped by incarnation and in sequence order.
+    pub fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &SignedChange> {
+        let writer = |incarnation| Writer { node, incarnation };
+        let (first, last) = (writer(0), writer(u64::MAX));
+        let logged = self.log.range(first..=last).flat_map(|(_, log)| log.values());
+        let settled = Dot { writer: first, seq: 0 }..=Dot { writer: last, seq: u64::MAX };
+        logged.chain(self.stable.range(settled).map(|(_, change)| change))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_types::time::Hlc;
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+
+    use super::super::laws::{actor, field, history, key, now, path, replica, set, steps};
+    use super::*;
+    use crate::{Change, Document, Field};
+
+    /// The time at which the tests revert changes, before history expires.
+    const LATER_MS: u64 = 2_100_000_000;
+
+    /// Returns the live fields of the test document.
+    fn fields(replica: &Replica) -> BTreeMap<Field, Value> {
+        let fields = replica.document(&path()).into_iter().flat_map(Document::fields);
+        fields.map(|(field, value, _)| (field.clone(), value.clone())).collect()
+    }
+
+    /// Writes to the test document and returns the time for the next write.
+    fn write(replica: &mut Replica, edit: Edit, at_ms: u64) -> u64 {
+        let _ = replica.write(&path(), edit, actor(), 1, now(at_ms));
+        at_ms + 1
+    }
+
+    /// Merges all changes that `from` stores.
+    fn merge_from(to: &mut Replica, from: &Replica) {
+        for node in 0..4 {
+            for change in from.signed_by(key(node).node_id()) {
+                let _ = to.merge(change.clone(), false, now(LATER_MS));
+            }
+        }
+    }
+
+    /// Reverts the writes of `node` in one commit on `replica`. Returns the fields that cannot be
+    /// restored.
+    fn revert_node(replica: &mut Replica, node: u8, since_ms: u64) -> BTreeSet<Field> {
+        let scope = AuditScope::of(replica, key(node).node_id(), since_ms, LATER_MS);
+        let lost = scope.undo_plans(replica, None).flat_map(|(_, undoing)| undoing.lost).collect();
+        let edits = scope.undo_edits(replica, None, 0);
+        if !edits.is_empty() {
+            let _ = replica.write_all(edits, actor(), 9, now(LATER_MS)).unwrap();
+        }
+        lost
+    }
+
+    proptest! {
+        /// Holds for any writers, order and causal history.
+        #[test]
+        fn revert_keeps_and_restores_other_nodes_values(steps in steps(), node in 0u8..3) {
+            let mut auditor = replica(3);
+            for change in history(&steps) {
+                let _ = auditor.merge(change, false, now(LATER_MS));
+            }
+            let id = key(node).node_id();
+            let of_others: BTreeMap<Field, Value> = auditor
+                .document(&path())
+                .into_iter()
+                .flat_map(Document::fields)
+                .filter(|(_, _, change)| change.dot.writer.node != id)
+                .map(|(field, value, _)| (field.clone(), value.clone()))
+                .collect();
+            let said_by_others: Vec<SignedChange> =
+                history(&steps).into_iter().filter(|c| c.dot.writer.node != id).collect();
+            let lost = revert_node(&mut auditor, node, 0);
+            prop_assert!(lost.is_empty(), "{lost:?}");
+            let after = fields(&auditor);
+            for (field, value) in &of_others {
+                prop_assert_eq!(after.get(field), Some(value));
+            }
+            for (field, value) in &after {
+                let is_theirs = said_by_others.iter().any(|c| c.set.get(field) == Some(value));
+                prop_assert!(is_theirs, "{field} = {value}");
+            }
+            let actions = AuditScope::of(&auditor, id, 0, LATER_MS);
+            prop_assert!(actions.undo_edits(&auditor, None, 0).is_empty(), "a second time finds nothing");
+        }
+
+        /// The compromised node has seen every change and makes arbitrary writes.
+        #[test]
+        fn revert_restores_state_before_compromise(
+            before in steps(),
+            actions in prop::collection::vec((0u8..4, 0u8..3, 0u8..4), 1..20),
+        ) {
+            let mut compromised = replica(0);
+            let mut at_ms = 2_000_000_000;
+            for change in history(&before) {
+                let _ = compromised.merge(change, false, now(at_ms));
+            }
+            let was = fields(&compromised);
+            let since_ms = at_ms;
+            for (what, f, value) in actions {
+                let edit = match what {
+                    0 => Edit { remove: true, ..Edit::default() },
+                    1 => Edit { unset: [field(f)].into(), ..Edit::default() },
+                    _ => set(f, 100 + value),
+                };
+                at_ms = write(&mut compromised, edit, at_ms);
+            }
+            let mut auditor = replica(3);
+            merge_from(&mut auditor, &compromised);
+            let lost = revert_node(&mut auditor, 0, since_ms);
+            prop_assert!(lost.is_empty(), "{lost:?}");
+            prop_assert_eq!(fields(&auditor), was);
+        }
+    }
+
+    #[test]
+    fn revert_reports_evicted_values_as_lost() {
+        let (mut honest, mut compromised) = (replica(0), replica(1));
+        write(&mut honest, set(0, 1), 1_000);
+        merge_from(&mut compromised, &honest);
+        write(&mut compromised, set(0, 66), 2_000);
+        write(&mut compromised, set(1, 67), 2_001);
+        // The first value is superseded, so it is the only history to evict.
+        let outputs = compromised.compact();
+        compromised.committed(&outputs.commit);
+        let mut auditor = replica(3);
+        merge_from(&mut auditor, &compromised);
+        assert_eq!(revert_node(&mut auditor, 1, 0), [field(0)].into());
+        assert_eq!(fields(&auditor), [(field(0), json!(66))].into());
+    }
+
+    /// The compromised host backdates its changes.
+    #[test]
+    fn backdated_change_is_bounded_by_causality() {
+        let (mut honest, mut compromised) = (replica(0), replica(1));
+        write(&mut honest, set(0, 1), 5_000);
+        merge_from(&mut compromised, &honest);
+        write(&mut compromised, set(0, 66), 7_000);
+        write(&mut compromised, set(1, 67), 7_001);
+        for (change, at_ms) in compromised.signed_by(key(1).node_id()).zip(10..) {
+            let backdated = Change { at: Hlc::at(at_ms), ..Change::clone(change) };
+            let _ = honest.merge(SignedChange::sign(backdated, &key(1)), false, now(LATER_MS));
+        }
+        let since = |ms| AuditScope::of(&honest, key(1).node_id(), ms, LATER_MS);
+        assert_eq!(since(5_000).changes(&honest).count(), 2);
+        assert_eq!(since(6_000).changes(&honest).count(), 0);
+    }
+}

@@ -1,0 +1,76 @@
+//! Equivocation evidence, which nodes write into member records when a writer has signed two
+//! changes with the same dot.
+//!
+//! Only one of the two changes is kept. To stop a member from revoking an admission or a removal
+//! this way, a node that drops such a change *quotes* it in a change of its own, which keeps it in
+//! effect. The node also writes a proof of the equivocation into the offender's record. Both carry
+//! the offender's signatures, which every node verifies, so the reporter need not be trusted.
+
+use data_encoding::BASE64_NOPAD;
+use peerage_types::codec;
+use serde_json::Value;
+
+use super::{Change, SignedChange, SignedHead};
+use crate::path::Path;
+
+/// The field that quotes another change to the same record, encoded as base64.
+pub(crate) const QUOTED_FIELD: &str = "quoted";
+
+/// The field that proves that the record's member equivocated: two signed heads, encoded as base64.
+pub(crate) const EQUIVOCATION_FIELD: &str = "twice";
+
+impl SignedChange {
+    /// Returns the field value that quotes this change.
+    pub(crate) fn quotation(&self) -> Value {
+        BASE64_NOPAD.encode(&self.encoded()).into()
+    }
+
+    /// Returns the field value that proves that this change and `other` have the same dot.
+    pub(crate) fn equivocation_proof(&self, other: &Self) -> Value {
+        BASE64_NOPAD.encode(&codec::encode(&(self.signed_head(), other.signed_head()))).into()
+    }
+}
+
+impl Change {
+    /// Returns whether this change quotes another change or proves an equivocation.
+    pub(crate) fn is_equivocation_evidence(&self) -> bool {
+        self.path.is_member_record()
+            && [QUOTED_FIELD, EQUIVOCATION_FIELD].iter().any(|field| self.set.contains_key(*field))
+    }
+
+    /// Returns the signed heads of the two changes that this change claims have the same dot.
+    pub(crate) fn equivocating_heads(&self) -> Option<(SignedHead, SignedHead)> {
+        let bytes = self.evidence_bytes(EQUIVOCATION_FIELD)?;
+        codec::decode(&bytes, bytes.len()).ok()
+    }
+
+    /// Decodes the quoted change, without verifying its signature.
+    pub(super) fn read_quoted(&self) -> Option<SignedChange> {
+        SignedChange::decode_trusted(self.evidence_bytes(QUOTED_FIELD)?.into()).ok()
+    }
+
+    /// Returns whether the evidence is validly signed and is the only field that this change sets.
+    pub(super) fn has_valid_evidence(&self) -> bool {
+        let quotes = |bytes: Vec<u8>| {
+            SignedChange::verify(bytes.into()).is_ok_and(|quoted| {
+                (quoted.datacenter, &quoted.path) == (self.datacenter, &self.path)
+                    && !quoted.is_equivocation_evidence()
+                    && quoted.omitted_fields().next().is_none()
+            })
+        };
+        let proves = |(one, other): (SignedHead, SignedHead)| {
+            one.dot == other.dot
+                && one.body != other.body
+                && self.path == Path::of_member(&one.dot.writer.node)
+                && [one, other].iter().all(|tally| tally.is_signed(self.datacenter))
+        };
+        self.set.len() == 1
+            && (self.evidence_bytes(QUOTED_FIELD).is_some_and(quotes)
+                || self.equivocating_heads().is_some_and(proves))
+    }
+
+    fn evidence_bytes(&self, field: &str) -> Option<Vec<u8>> {
+        let value = self.path.is_member_record().then(|| self.set.get(field))??;
+        BASE64_NOPAD.decode(value.as_str()?.as_bytes()).ok()
+    }
+}

@@ -1,0 +1,168 @@
+//! Trials (confirmed commits) in a document: the field values while they are pending and after they
+//! expire. See [`crate::change::Trial`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::{Document, TrackedChange};
+use crate::change::SignedChange;
+use crate::path::Field;
+use crate::sizes::Role;
+use crate::vector::Dot;
+
+/// A trial that is neither confirmed nor expired.
+#[derive(Debug, Clone)]
+pub struct ActiveTrial<'d> {
+    /// The change.
+    pub change: &'d SignedChange,
+    /// The fields whose current value it determines.
+    pub fields: BTreeSet<&'d Field>,
+}
+
+/// How pending trials are treated when an earlier state of a document is reconstructed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrialMode {
+    /// As they were at that time. Used for viewing.
+    AsThen,
+    /// As if they had expired. Used for rollback, which must not make an unconfirmed value
+    /// permanent.
+    Over,
+}
+
+impl TrialMode {
+    /// Returns the time up to which trials count as expired in the state at `at_ms`.
+    pub(super) fn expiry_cutoff_ms(self, at_ms: u64) -> u64 {
+        if self == Self::Over { u64::MAX } else { at_ms }
+    }
+}
+
+impl Document {
+    /// Expires the trials that are due at `now_ms` (milliseconds since the Unix epoch), restoring
+    /// their fields' previous values. Returns those that were still in effect.
+    pub(crate) fn end_trials(&mut self, now_ms: u64) -> Vec<SignedChange> {
+        if !self.has_trials {
+            return Vec::new();
+        }
+        let ends = |change: &SignedChange| change.expired_trial(now_ms).is_some();
+        let reverted =
+            self.trials().into_iter().map(|tried| tried.change).filter(|change| ends(change));
+        let reverted: Vec<SignedChange> = reverted.cloned().collect();
+        let mut fields = BTreeSet::new();
+        for (_, kept) in self.history.iter_mut().filter(|(_, kept)| !kept.is_expired) {
+            if ends(&kept.change) {
+                kept.is_expired = true;
+                fields.extend(kept.change.touched_fields().cloned());
+            }
+        }
+        fields.iter().for_each(|field| self.refresh_field(field));
+        reverted
+    }
+
+    /// Returns whether an expired trial still occupies space that cannot be evicted.
+    pub(crate) fn retains_expired_trial(&self) -> bool {
+        self.has_trials
+            && self.history.values().any(|kept| kept.is_expired && kept.role() != Role::History)
+    }
+
+    /// Returns the field values as they will be once all trials expire, or `None` if no trial is
+    /// pending.
+    pub fn after_trials(&self) -> Option<BTreeMap<Field, Value>> {
+        let tries = !self.trials().is_empty();
+        let permanent = |field: &Field| Some((field.clone(), self.permanent_value(field)?.clone()));
+        tries.then(|| self.fields.keys().filter_map(permanent).collect())
+    }
+
+    /// Returns the dot of the change that originally wrote a field's value. For an expired trial,
+    /// that is the change whose value it restored.
+    pub(super) fn origin_of_value(
+        &self,
+        field: &Field,
+        value: &Value,
+        change: &SignedChange,
+    ) -> Dot {
+        if !self.is_expired_trial(change) {
+            return change.dot;
+        }
+        let saw = |dot: &Dot| {
+            change.based_on.get(field).into_iter().flatten().any(|seen| seen.covers(dot))
+        };
+        let wrote = |other: &&SignedChange| saw(&other.dot) && other.set.get(field) == Some(value);
+        let mut changes = self.history.values().rev().map(|kept| &kept.change);
+        changes.find(wrote).map_or(change.dot, |other| other.dot)
+    }
+
+    /// Copies the expiry state of the trials from another copy of this document.
+    pub(super) fn copy_trial_expiry(&mut self, other: &Self) {
+        if !self.has_trials {
+            return;
+        }
+        for (stamp, kept) in self.history.iter_mut() {
+            kept.is_expired = other.history.get(stamp).is_some_and(|other| other.is_expired);
+        }
+        self.refresh_all_fields();
+    }
+
+    /// Returns the pending trials that determine a field's value, oldest first.
+    pub fn trials(&self) -> Vec<ActiveTrial<'_>> {
+        if !self.has_trials {
+            return Vec::new();
+        }
+        let lasts = |kept: &&TrackedChange| kept.change.trial.is_some() && !kept.is_expired;
+        let tried = self.history.values().filter(lasts).map(|kept| &kept.change);
+        let tried = tried.map(|change| {
+            let decides = |field: &&Field| {
+                let speaker = self.fields.get(*field).and_then(|it| self.winning_change(field, it));
+                speaker.is_some_and(|speaker| speaker.dot == change.dot)
+            };
+            ActiveTrial { change, fields: change.touched_fields().filter(decides).collect() }
+        });
+        tried.filter(|tried| !tried.fields.is_empty()).collect()
+    }
+
+    /// Returns the writes that would confirm all pending trials: each affected field with its
+    /// current value, or `None` if it is unset.
+    pub fn confirmation_values(&self) -> BTreeMap<Field, Option<Value>> {
+        let fields = self.trials().into_iter().flat_map(|tried| tried.fields);
+        fields.map(|field| (field.clone(), self.value(field.as_str()).cloned())).collect()
+    }
+
+    /// Returns the value of a field once all trials have expired, which is the value that a new
+    /// trial reverts to. A permanent write takes precedence over a trial, as it will then.
+    pub(crate) fn permanent_value(&self, field: &Field) -> Option<&Value> {
+        let siblings = self.fields.get(field)?.siblings().iter().rev();
+        let mut open = siblings.filter(|change| self.hiding_removal(change).is_none());
+        let latest = open.clone().next()?;
+        match (open.find(|change| change.trial.is_none()), &latest.trial) {
+            (Some(permanent), _) => permanent.set.get(field),
+            (None, Some(trial)) if self.has_seen_removals(latest) => trial.before.get(field),
+            _ => None,
+        }
+    }
+
+    /// Returns the value that `change` currently gives `field`. For an expired trial, that is the
+    /// restored value.
+    pub(super) fn effective_value<'d>(
+        &'d self,
+        change: &'d SignedChange,
+        field: &Field,
+    ) -> Option<&'d Value> {
+        match change.trial.as_ref().filter(|_| self.is_expired_trial(change)) {
+            Some(trial) => trial.before.get(field),
+            None => change.set.get(field),
+        }
+    }
+
+    /// Returns whether `change` is an expired trial.
+    pub fn is_expired_trial(&self, change: &SignedChange) -> bool {
+        change.trial.is_some()
+            && self.history.get(&change.stamp()).is_some_and(|kept| kept.is_expired)
+    }
+
+    /// Returns the contribution of expired trials to the document's tag.
+    pub(super) fn expired_trials_fingerprint(&self) -> u64 {
+        let counts = |kept: &&TrackedChange| kept.is_expired && kept.role() != Role::History;
+        let over = self.history.values().filter(counts);
+        over.fold(0, |sum: u64, kept| sum.wrapping_add(kept.change.fingerprint().rotate_left(1)))
+    }
+}

@@ -1,0 +1,188 @@
+//! Causal stability: trims causal contexts and collects tombstones once every member has stored the
+//! changes.
+
+use std::collections::BTreeMap;
+
+use super::{Document, MergePolicy, merge_policy};
+use crate::change::{Change, SignedChange};
+use crate::path::Field;
+use crate::register::{Register, TrackedChange};
+use crate::sizes::Role;
+use crate::vector::{Dot, VersionVector};
+
+impl Document {
+    /// Trims the causal context of future writes, by dropping the dots that `held` covers and that
+    /// a covered change has superseded.
+    ///
+    /// A write references what its writer saw, so that no member shows a superseded change as a
+    /// sibling. Every member has the covered changes or their successors, and so already treats
+    /// everything that they reference as superseded. The exception is a change that some member may
+    /// still store for another field: it must stay referenced, or a node would treat it as new
+    /// after reloading from disk.
+    pub(crate) fn trim_causal_context(&mut self, held: &impl Fn(&Dot) -> bool) {
+        let rare = [&self.removals, &self.tombstones].map(|register| register.has_empty_context());
+        if rare == [true; 2] && self.fields.values().all(Register::has_empty_context) {
+            return;
+        }
+        let mut fields: BTreeMap<&Field, VersionVector> = BTreeMap::new();
+        let (mut removals, mut tombs) = (VersionVector::default(), VersionVector::default());
+        let covered = self.history.values().filter(|kept| held(&kept.change.dot));
+        for change in covered.map(|kept| &*kept.change) {
+            for (field, seen) in &change.based_on {
+                add_dots(fields.entry(field).or_default(), seen);
+            }
+            add_dots(&mut removals, &change.removals_seen);
+            if change.remove {
+                add_dots(&mut tombs, change.takes_over.as_ref().unwrap_or(&change.removals_seen));
+            }
+        }
+        let nothing = VersionVector::default();
+        for (field, register) in self.fields.iter_mut() {
+            let superseded = fields.get(field).unwrap_or(&nothing);
+            register.trim_context(|dot| superseded.covers(dot) && held(dot));
+        }
+        if !self.removals.has_empty_context() {
+            self.removals.trim_context(|dot| removals.covers(dot) && held(dot));
+        }
+        if !self.tombstones.has_empty_context() {
+            self.tombstones.trim_context(|dot| tombs.covers(dot) && held(dot));
+        }
+        for kept in self.history.values() {
+            let change = &kept.change;
+            let is_superseded = |field| fields.get(field).is_some_and(|s| s.covers(&change.dot));
+            if kept.role() == Role::History && change.touched_fields().all(is_superseded) {
+                continue;
+            }
+            for field in change
+                .touched_fields()
+                .filter(|field| merge_policy(&change.path, field) != MergePolicy::Terminal)
+            {
+                if let Some(register) = self.fields.get_mut(field) {
+                    register.note_seen(&change.dot);
+                }
+            }
+            if change.remove {
+                self.removals.note_seen(&change.dot);
+                self.tombstones.note_seen(&change.dot);
+            }
+        }
+        self.fields.retain(|_, register| !register.is_empty());
+    }
+
+    /// Returns whether the change, or at least every value that it omits, is superseded.
+    pub(crate) fn accepts_abridged(&self, change: &SignedChange) -> bool {
+        let role = self.history.get(&change.stamp()).map(TrackedChange::role);
+        role == Some(Role::History) || self.supersedes_omitted_values(change)
+    }
+
+    /// Returns a view of the document's tombstones: changes that only delete a field or the
+    /// document.
+    pub(crate) fn tombstone_view(&self) -> TombstoneView<'_> {
+        let mut touched: BTreeMap<&Field, usize> = BTreeMap::new();
+        for kept in self.history.values().filter(|kept| kept.role() != Role::History) {
+            kept.change.touched_fields().for_each(|field| *touched.entry(field).or_default() += 1);
+        }
+        TombstoneView { document: self, touched }
+    }
+
+    /// Drops a tombstone, along with the superseded changes that are not newer and that `held`
+    /// covers. Returns the dropped changes.
+    pub(crate) fn drop_tombstone(
+        &mut self,
+        tombstone: &SignedChange,
+        held: &impl Fn(&Dot) -> bool,
+    ) -> Vec<SignedChange> {
+        let stamp = tombstone.stamp();
+        if self.history.get(&stamp).is_none_or(|kept| kept.role() == Role::Live) {
+            return Vec::new();
+        }
+        for field in &tombstone.unset {
+            let register = self.fields.get_mut(field);
+            if register.is_some_and(|register| register.remove_sibling(&tombstone.dot)) {
+                self.update_entry(stamp, |kept| kept.release(Some(field)));
+            }
+        }
+        for removals in [false, true] {
+            let register = if removals { &mut self.removals } else { &mut self.tombstones };
+            if register.remove_sibling(&tombstone.dot) {
+                self.update_entry(stamp, |kept| kept.release(None));
+            }
+        }
+        self.refresh_all_fields();
+        let until = self.history.iter().take_while(|(other, _)| **other <= stamp);
+        let until = until.filter(|(_, kept)| kept.role() == Role::History);
+        let mut forgotten: Vec<SignedChange> = until.map(|(_, kept)| kept.change.clone()).collect();
+        forgotten.retain(|change| held(&change.dot) && self.evict(change.stamp(), change.dot));
+        forgotten
+    }
+
+    /// Returns whether the document has no stored changes.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.history.is_empty()
+    }
+}
+
+/// The tombstones of one document, for deciding which can be collected.
+pub(crate) struct TombstoneView<'d> {
+    document: &'d Document,
+    /// For each field, the number of changes to it that are not fully superseded.
+    touched: BTreeMap<&'d Field, usize>,
+}
+
+impl<'d> TombstoneView<'d> {
+    /// Returns the tombstones older than `before_ms`, oldest first. If the document still exists,
+    /// its newest `keep` non-live changes are retained as history and excluded.
+    pub(crate) fn expired(&self, keep: usize, before_ms: u64) -> Vec<&'d SignedChange> {
+        let silent = self.document.history.values().filter(|kept| kept.role() != Role::Live);
+        let silent: Vec<&TrackedChange> = silent.collect();
+        let keep = if self.document.exists() { keep } else { 0 };
+        let old = silent[..silent.len().saturating_sub(keep)].iter();
+        let tombstones = old.filter(|kept| kept.role() == Role::Tombstone).map(|kept| &kept.change);
+        tombstones.take_while(|change| change.at.wall_ms() < before_ms).collect()
+    }
+
+    /// Returns whether a tombstone can be dropped. Every member must have it and everything that it
+    /// references (`held`), and no stored change may conflict with it or reappear without it.
+    pub(crate) fn can_drop(&self, tombstone: &SignedChange, held: &impl Fn(&Dot) -> bool) -> bool {
+        if !held(&tombstone.dot) || !tombstone.references().all(held) {
+            return false;
+        }
+        let (document, stamp) = (self.document, tombstone.stamp());
+        match document.history.get(&stamp).map(TrackedChange::role) {
+            None | Some(Role::History) => return true,
+            Some(Role::Live) => return false,
+            Some(Role::Tombstone) => {}
+        }
+        let stands = |field: &&Field| {
+            let register = document.fields.get(*field);
+            register.is_some_and(|register| register.has_sibling(&tombstone.dot))
+        };
+        let is_alone = |field: &Field| self.touched.get(field) == Some(&1);
+        if !tombstone.unset.iter().filter(stands).all(is_alone) {
+            return false;
+        }
+        // A removal that stays must still be referenced by some change that has seen it.
+        let of_role = |role| document.history.values().filter(move |kept| kept.role() == role);
+        let live = || of_role(Role::Live).map(|kept| &*kept.change);
+        let others = of_role(Role::Tombstone).map(|kept| &*kept.change);
+        let mut needed =
+            others.filter(|other| other.remove && has_seen_removal(tombstone, &other.dot));
+        if needed.any(|other| !live().any(|change| has_seen_removal(change, &other.dot))) {
+            return false;
+        }
+        let gives = |change: &Change| !change.set.is_empty() || change.trial.is_some();
+        !tombstone.remove
+            || live().all(|change| !gives(change) || has_seen_removal(change, &tombstone.dot))
+    }
+}
+
+/// Returns whether `change` has seen the given removal.
+fn has_seen_removal(change: &Change, removal: &Dot) -> bool {
+    change.removals_seen.iter().any(|seen| seen.covers(removal))
+}
+
+fn add_dots(vector: &mut VersionVector, dots: &[Dot]) {
+    for dot in dots {
+        vector.raise(dot.writer, dot.seq);
+    }
+}

@@ -1,0 +1,128 @@
+//! Equivocation: a writer signs two different changes with the same dot, which an unmodified agent
+//! never does.
+//!
+//! All nodes keep the same one of the two, whichever arrived first. What the dropped change wrote
+//! to terminal fields of member records stays in effect, and the proof against the writer reaches
+//! all nodes (see `change/equivocation_proof.rs`).
+
+use std::collections::BTreeMap;
+
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
+use serde_json::Value;
+
+use super::change::{ChangeHash, EQUIVOCATION_FIELD, QUOTED_FIELD};
+use super::document::is_terminal;
+use super::{Dot, Edit, Outputs, Path, Replica, SignedChange, Writer, seen_up_to};
+
+impl Replica {
+    /// Returns the hash of a change, from the stored change or from its signed head.
+    pub(super) fn hash_of(&self, dot: &Dot) -> Option<ChangeHash> {
+        let tally = || self.signed_heads.get(&dot.writer).filter(|tally| tally.dot == *dot);
+        self.change(dot).map(|change| change.hash()).or_else(|| Some(tally()?.hash()))
+    }
+
+    /// Flags the writer as an equivocator if `change` breaks the hash chain with its neighbours,
+    /// which means that other nodes have a different change with one of these dots. Also records
+    /// any equivocation proof that the change carries.
+    pub(super) fn detect_equivocation(&mut self, change: &SignedChange) {
+        if let Some((proof, _)) = change.equivocating_heads() {
+            self.equivocators.entry(proof.dot.writer.node).or_insert(proof.dot.seq);
+        }
+        let Dot { writer, seq } = change.dot;
+        let before = self.hash_of(&Dot { writer, seq: seq.saturating_sub(1) });
+        let next = self.change(&Dot { writer, seq: seq + 1 });
+        if before.is_some_and(|before| change.before != Some(before)) {
+            self.equivocators.entry(writer.node).or_insert(seq - 1);
+        } else if next.is_some_and(|next| next.before != Some(change.hash())) {
+            self.equivocators.entry(writer.node).or_insert(seq);
+        }
+    }
+
+    /// Resolves two changes with the same dot. All nodes keep the one with the lower fingerprint,
+    /// whichever arrived first.
+    pub(super) fn resolve_equivocation(
+        &mut self,
+        held: SignedChange,
+        change: SignedChange,
+        now: Now,
+    ) -> Outputs {
+        self.equivocators.entry(held.dot.writer.node).or_insert(held.dot.seq);
+        // The stored change may be a local one that is not signed yet.
+        self.sign();
+        self.retire_writer_on_rollback(&held);
+        let record = Path::of_member(&held.dot.writer.node);
+        let proof = self.document(&record).map(|_| {
+            (record, single_field_edit(EQUIVOCATION_FIELD, held.equivocation_proof(&change)))
+        });
+        let mut outputs = Outputs::default();
+        if change.fingerprint() < held.fingerprint() {
+            self.remove_from_log(&held.dot);
+            self.unmerge(&held);
+            self.update_indexes(&held.path);
+            outputs = self.accept(change, false, now);
+            outputs.testimony.extend(preserving_edit(&held).map(|edit| (held.path.clone(), edit)));
+            // Views are rebuilt only for records that are notified.
+            outputs.notify.extend(Some(held).filter(|held| held.path.is_reserved()));
+        }
+        outputs.testimony.extend(proof);
+        outputs.testimony.retain(|(path, edit)| self.lacks_evidence(path, edit));
+        outputs
+    }
+
+    /// Returns whether no node has written this evidence yet. One proof per equivocator is enough.
+    pub(super) fn lacks_evidence(&self, path: &Path, edit: &Edit) -> bool {
+        let Some(document) = self.document(path) else { return true };
+        !edit.set.iter().all(|(field, value)| {
+            let mut siblings = document.siblings(field.as_str());
+            siblings.any(|change| {
+                field.as_str() == EQUIVOCATION_FIELD || change.set.get(field) == Some(value)
+            })
+        })
+    }
+
+    /// Returns the nodes that equivocated, each with a sequence number that it used for two
+    /// changes. An unmodified agent never does this.
+    pub fn equivocators(&self) -> &BTreeMap<NodeId, u64> {
+        &self.equivocators
+    }
+
+    /// Rebuilds the document of `change` as if that change had never been merged.
+    fn unmerge(&mut self, change: &SignedChange) {
+        let Some(document) = self.documents.remove(&change.path) else { return };
+        let floor = self.watermark.clone();
+        let known = |writer: &Writer| seen_up_to(&self.vector, &floor, writer);
+        let mut rebuilt = document.without_change(&change.dot, &known);
+        if rebuilt.has_unresolved_references() {
+            self.unresolved.insert(change.path.clone());
+        }
+        rebuilt.trim_causal_context(&|dot| floor.covers(dot));
+        let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
+        document.history().for_each(|(kept, _)| pool.remove_evictable(kept));
+        pool.update_sizes(document.sizes(), rebuilt.sizes());
+        pool.add_evictable(rebuilt.evictable_history());
+        self.fingerprint = self
+            .fingerprint
+            .wrapping_sub(document.fingerprint())
+            .wrapping_add(rebuilt.fingerprint());
+        if !rebuilt.is_empty() {
+            self.documents.insert(change.path.clone(), Box::new(rebuilt));
+        }
+    }
+}
+
+/// Returns an edit that preserves what a dropped change wrote to terminal fields of a member
+/// record, if it wrote any.
+fn preserving_edit(dropped: &SignedChange) -> Option<Edit> {
+    if dropped.is_equivocation_evidence() {
+        return Some(Edit { set: dropped.set.clone().into_iter().collect(), ..Edit::default() });
+    }
+    let lasts = dropped.path.is_member_record()
+        && dropped.set.keys().any(|field| is_terminal(&dropped.path, field));
+    lasts.then(|| single_field_edit(QUOTED_FIELD, dropped.quotation()))
+}
+
+fn single_field_edit(field: &str, value: Value) -> Edit {
+    let field = field.parse().expect("the field name is valid");
+    Edit { set: [(field, value)].into(), ..Edit::default() }
+}

@@ -1,0 +1,251 @@
+//! Tests that evicting history changes neither a node's documents nor the result of syncing from
+//! it.
+//!
+//! Each test guards against a failure that the simulator found, or that we expected it might find.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::laws::{DC, actor, field, key, now, path, render_state, replica, set};
+use super::*;
+
+/// Returns a replica that keeps no superseded changes, except those beyond its version vector.
+fn replica_without_history(n: u8) -> Replica {
+    let limits = Limits {
+        history_changes: 0,
+        history_age: Duration::ZERO,
+        history_bytes: 0,
+        ..Limits::default()
+    };
+    Replica::new(DC, key(n), limits)
+}
+
+/// Merges changes into a node and commits them.
+fn merge_stored(node: &mut Replica, changes: &[SignedChange]) {
+    for change in changes {
+        let outputs = node.merge(change.clone(), false, now(9000));
+        node.committed(&outputs.commit);
+    }
+}
+
+fn write_stored(node: &mut Replica, edit: Edit, wall_ms: u64) -> SignedChange {
+    let (written, outputs) = node.write(&path(), edit, actor(), 1, now(wall_ms)).unwrap();
+    node.committed(&outputs.commit);
+    written.change.expect("the write says something new")
+}
+
+/// Syncs `late` from `from`, which may have evicted its history.
+fn catch_up(late: &mut Replica, from: &Replica) {
+    let (changes, seen) = from.delta(late.durable_vector());
+    merge_stored(late, &changes);
+    let outputs = late.absorb(&seen);
+    late.committed(&outputs.commit);
+}
+
+/// Three sequential writes go to one field, and a node evicts the middle one. Neither a peer that
+/// has only the first write, nor the node itself after a restart, may treat the third write as
+/// concurrent with the first.
+#[test]
+fn evicted_middle_write_causes_no_conflict() {
+    let both = Edit { set: [(field(0), json!(1)), (field(1), json!(1))].into(), ..Edit::default() };
+    let (mut x, mut y, mut z) = (replica(0), replica(1), replica(2));
+    let first = write_stored(&mut x, both, 1000);
+    merge_stored(&mut y, std::slice::from_ref(&first));
+    let second = write_stored(&mut y, set(0, 2), 2000);
+    merge_stored(&mut z, &[first.clone(), second.clone()]);
+    let third = write_stored(&mut z, set(0, 3), 3000);
+    let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
+    merge_stored(&mut whole, &[first.clone(), second.clone(), third]);
+    assert!(whole.change(&second.dot).is_none(), "the second is forgotten");
+    merge_stored(&mut late, &[first]);
+    catch_up(&mut late, &whole);
+    let (kept, seen) = whole.delta(&VersionVector::default());
+    let again = Replica::load(
+        DC,
+        key(3),
+        Limits::default(),
+        kept,
+        seen.vector,
+        GcWatermark::default(),
+        now(9000),
+    );
+    for node in [&whole, &late, &again] {
+        assert_eq!(node.conflicts().count(), 0);
+        assert_eq!(render_state(node), render_state(&whole));
+    }
+}
+
+/// The same scenario with two concurrent removals, of which the earlier is evicted.
+#[test]
+fn evicted_removal_causes_no_conflict() {
+    let remove = || Edit { remove: true, ..Edit::default() };
+    let (mut x, mut y, mut z) = (replica(0), replica(1), replica(2));
+    let first = write_stored(&mut x, set(0, 1), 1000);
+    merge_stored(&mut y, std::slice::from_ref(&first));
+    let removal = write_stored(&mut y, remove(), 2000);
+    let other = write_stored(&mut z, set(1, 1), 2500);
+    let other_removal = write_stored(&mut z, remove(), 3000);
+    let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
+    merge_stored(&mut whole, &[first.clone(), removal, other, other_removal]);
+    let _ = write_stored(&mut whole, set(2, 1), 4000);
+    merge_stored(&mut late, &[first]);
+    catch_up(&mut late, &whole);
+    assert_eq!(render_state(&late), render_state(&whole));
+    assert_eq!(late.conflicts().count(), 0);
+}
+
+/// A node misses a removal, receives a later write that has seen it, and then removes the document
+/// too. If its removal replaced the first without referencing what that one superseded, the
+/// superseded write would reappear as a conflict.
+#[test]
+fn removal_does_not_replace_an_unreceived_removal() {
+    let remove = || Edit { remove: true, ..Edit::default() };
+    let (mut x, mut y) = (replica(0), replica(1));
+    let first = write_stored(&mut x, set(0, 1), 1000);
+    let removal = write_stored(&mut x, remove(), 2000);
+    let after = write_stored(&mut x, set(1, 1), 3000);
+    let other = write_stored(&mut y, set(0, 2), 4000);
+    merge_stored(&mut y, std::slice::from_ref(&after));
+    let again = write_stored(&mut y, remove(), 5000);
+    let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
+    merge_stored(&mut whole, &[first.clone(), removal, after, other, again]);
+    merge_stored(&mut late, &[first]);
+    catch_up(&mut late, &whole);
+    assert_eq!(render_state(&late), render_state(&whole));
+    assert_eq!(late.conflicts().count(), 0);
+}
+
+/// A write makes an old change evictable. A sync before the commit must still send the old change,
+/// because its vector covers that change and the new one cannot be sent yet.
+#[test]
+fn change_is_synced_until_its_successor_is_durable() {
+    let mut node = replica_without_history(0);
+    let first = write_stored(&mut node, set(0, 1), 1000);
+    let (_, outputs) = node.write(&path(), set(0, 2), actor(), 1, now(2000)).unwrap();
+    let dots = |node: &Replica| -> Vec<Dot> {
+        node.delta(&VersionVector::default()).0.iter().map(|change| change.dot).collect()
+    };
+    assert_eq!(dots(&node), [first.dot]);
+    let before = node.bytes();
+    node.committed(&outputs.commit);
+    assert_eq!(dots(&node), [Dot { seq: 2, ..first.dot }]);
+    assert!(node.bytes() < before, "an evicted change frees its space");
+}
+
+/// A node receives a change whose predecessor was lost with its writer. The version vector does not
+/// show which nodes have such a change, so the digest must.
+#[test]
+fn change_after_a_gap_affects_the_digest() {
+    let mut lost = replica(0);
+    let _ = write_stored(&mut lost, set(0, 1), 1000);
+    let second = write_stored(&mut lost, set(1, 1), 2000);
+    let (mut has, mut lacks) = (replica(1), replica(2));
+    merge_stored(&mut has, &[second]);
+    assert_eq!(has.durable_vector(), lacks.durable_vector());
+    assert_ne!(has.digest(), lacks.digest());
+    catch_up(&mut lacks, &has);
+    assert_eq!(has.digest(), lacks.digest());
+    assert_eq!(render_state(&has), render_state(&lacks));
+}
+
+/// Runs a GC round among nodes with identical state, and returns the certificate.
+fn run_gc_round(nodes: &mut [&mut Replica]) -> GcCertificate {
+    let current = nodes.iter().map(|node| node.node_id()).collect();
+    let members = Membership { current, ..Membership::default() };
+    let cut =
+        nodes[0].propose_gc(&members, nodes[0].durable_vector(), &BTreeSet::new(), true, now(9000));
+    let cut = cut.expect("there is something to forget");
+    let consents = nodes.iter_mut().map(|node| {
+        let consent = node.ack_gc(&cut).expect("it holds the same");
+        (node.node_id(), consent)
+    });
+    let consents = consents.collect();
+    GcCertificate { cut, consents }
+}
+
+fn apply_gc(node: &mut Replica, agreed: &GcCertificate) {
+    let outputs = node.apply_gc(agreed).expect("it has agreed");
+    node.committed(&outputs.commit);
+}
+
+/// Once a removal is garbage-collected, new writes no longer reference it. A member that has not
+/// applied the GC round would treat such a write as concurrent with the removal, and hide it.
+#[test]
+fn write_after_gc_is_visible_once_round_is_applied() {
+    let (mut x, mut y) = (replica(0), replica(1));
+    let first = write_stored(&mut x, set(0, 1), 8000);
+    let removal = write_stored(&mut x, Edit { remove: true, ..Edit::default() }, 8000);
+    merge_stored(&mut y, &[first, removal]);
+    let cut = run_gc_round(&mut [&mut x, &mut y]);
+    assert_eq!(cut.cut.forgets.len(), 1);
+    apply_gc(&mut x, &cut);
+    assert!(x.document(&path()).is_none() && x.bytes() == 0, "nothing is left of it");
+    // The third node has a slow clock and has never seen the document.
+    let mut late = replica(2).resync_from(x.snapshot(), now(1000)).replica;
+    let again = write_stored(&mut late, set(0, 2), 1000);
+    assert!(again.removals_seen.is_empty());
+    let mut deaf = y.resync_from(ReplicaSnapshot::default(), now(9000)).replica;
+    merge_stored(&mut deaf, std::slice::from_ref(&again));
+    assert!(!deaf.document(&path()).unwrap().exists(), "without the GC round the write is hidden");
+    assert!(
+        !y.gc_watermark().descends_from(late.stored_gc_watermark().version().id),
+        "it takes no push from there yet"
+    );
+    apply_gc(&mut y, &cut);
+    assert!(y.gc_watermark().descends_from(late.stored_gc_watermark().version().id));
+    merge_stored(&mut y, &[again]);
+    assert_eq!(y.document(&path()).unwrap().value("a"), Some(&json!(2)));
+    assert_eq!(y.conflicts().count(), 0);
+}
+
+/// A rolled-back disk contains settings that the others have removed and garbage-collected.
+#[test]
+fn resync_does_not_resurrect_collected_documents() {
+    let (mut x, mut y) = (replica(0), replica(1));
+    let first = write_stored(&mut x, set(0, 1), 1000);
+    merge_stored(&mut y, std::slice::from_ref(&first));
+    let image = y.snapshot();
+    let removal = write_stored(&mut x, Edit { remove: true, ..Edit::default() }, 2000);
+    merge_stored(&mut y, &[removal]);
+    let cut = run_gc_round(&mut [&mut x, &mut y]);
+    apply_gc(&mut x, &cut);
+    let ReplicaSnapshot { changes, vector, floor, .. } = image;
+    let mut old = Replica::load(DC, key(1), Limits::default(), changes, vector, floor, now(9000));
+    let elsewhere = "b".parse().unwrap();
+    let (written, outputs) = old.write(&elsewhere, set(1, 7), actor(), 2, now(9000)).unwrap();
+    old.committed(&outputs.commit);
+    assert!(old.apply_gc(&cut).is_none(), "it does not hold what all agreed on");
+    let Resync { replica: mut back, commit, news } = old.resync_from(x.snapshot(), now(9000));
+    assert!(back.document(&path()).is_none(), "the removed document stays removed");
+    assert_eq!(back.document(&elsewhere).unwrap().value("b"), Some(&json!(7)));
+    assert!(commit.ops.iter().any(|op| matches!(op, StoreOp::Forget(dot) if *dot == first.dot)));
+    assert!(news.is_empty(), "{news:?}");
+    // The others receive the change that only the rolled-back node has.
+    catch_up(&mut x, &back);
+    catch_up(&mut back, &x);
+    assert!(x.change(&written.change.unwrap().dot).is_some());
+    assert_eq!(x.digest(), back.digest());
+}
+
+/// If a change referenced its field's entire history, it would grow by 54 bytes with every agent
+/// start.
+#[test]
+fn write_omits_references_below_the_watermark() {
+    let mut node = replica(0);
+    let mut last = write_stored(&mut node, set(0, 0), 1000);
+    for start in 1..40u8 {
+        let ReplicaSnapshot { changes, vector, floor, .. } = node.snapshot();
+        let limits = Limits::default();
+        node = Replica::load(DC, key(0), limits, changes, vector, floor, now(1000));
+        let written =
+            node.write(&path(), set(0, start), actor(), 100 + u64::from(start), now(1000));
+        let (written, outputs) = written.unwrap();
+        node.committed(&outputs.commit);
+        last = written.change.unwrap();
+        let cut = run_gc_round(&mut [&mut node]);
+        apply_gc(&mut node, &cut);
+    }
+    assert!(last.based_on.values().all(|seen| seen.len() == 1), "{:?}", last.based_on);
+    assert_eq!((node.durable_vector().len(), node.gc_watermark().closed_count()), (1, 39));
+}

@@ -1,0 +1,356 @@
+//! The garbage-collection watermark: changes that every member has stored. Tombstones and causal
+//! metadata below it can be dropped.
+//!
+//! Without it a replica grows forever: each agent start adds a writer to the version vector, each
+//! write references the whole history of its fields, and tombstones must be kept. So the members
+//! periodically agree on a causally stable cut (Baquero, Almeida and Shoker, "Making
+//! Operation-Based CRDTs Operation-Based", 2014, without its clocks). One member sends a [`Cut`],
+//! and each member that has all of it on disk signs an acknowledgement ([`Replica::ack_gc`]). Once
+//! all have signed, each applies the round to its [`GcWatermark`] ([`Replica::apply_gc`]):
+//!
+//! - An inactive writer is *closed*: apart from its changes, only an 8-byte hash of it remains.
+//! - Writes stop referencing what a change below the watermark has superseded (`Document::trim_causal_context`).
+//! - Tombstones are dropped, together with the changes that they superseded.
+//!
+//! Rounds commute, because what all members have acknowledged stays true. Two concurrent proposals
+//! may therefore both succeed, in either order. A watermark is identified by the XOR of its rounds'
+//! hashes, which is order-independent.
+//!
+//! Two replicas exchange changes only while they have the same watermark. A member that missed the
+//! end of a round is sent the round and applies it. A node can lack changes below the watermark if
+//! its disk was rolled back or damaged, or if it was admitted by a member that did not have them
+//! yet. It then *resyncs* ([`Replica::resync_from`]): it atomically adopts a member's full snapshot,
+//! and adds the changes that only it has.
+//!
+//! [`Replica::ack_gc`]: super::Replica::agree
+//! [`Replica::apply_gc`]: super::Replica::add
+//! [`Replica::resync_from`]: super::Replica::returned
+
+use std::collections::BTreeSet;
+
+use peerage_types::codec::{self, DecodeError};
+use peerage_types::id::NodeId;
+use peerage_types::identity::{Domain, Keypair, SIGNATURE_LEN};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_bytes::ByteArray;
+
+use super::vector::{Dot, VersionVector, Writer, hash};
+
+/// Number of recent GC rounds that a watermark keeps for members that missed one.
+pub const RECENT_ROUNDS_MAX: usize = 3;
+
+/// Maximum number of writers closed in one GC round.
+pub const CLOSED_MAX: usize = 1024;
+
+/// Maximum number of tombstones dropped in one GC round.
+pub const TOMBSTONES_MAX: usize = 1024;
+
+/// Maximum size of an encoded GC certificate, with the signatures of a thousand members. A
+/// watermark's recent rounds fit in one sync frame.
+pub const CERTIFICATE_BYTES_MAX: usize = 500 * 1024;
+
+/// Maximum number of open writers in the vector of one GC proposal.
+pub(super) const OPEN_WRITERS_MAX: usize = 3500;
+
+/// Maximum size of an encoded watermark. It fits about 400,000 closed writers, which is eight years
+/// of weekly restarts of 1,000 nodes.
+pub const WATERMARK_BYTES_MAX: usize = 4_000_000;
+
+/// Maximum total number of closed writers in a watermark.
+const CLOSED_TOTAL_MAX: usize = 300_000;
+
+/// The version of a GC watermark: its number of rounds and its ID.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GcVersion {
+    /// Number of GC rounds applied.
+    #[serde(rename = "n")]
+    pub cuts: u64,
+    /// The XOR of the rounds' hashes.
+    #[serde(rename = "x")]
+    pub id: u64,
+}
+
+/// An inactive writer to be closed, with the sequence numbers of its changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedWriter {
+    /// The writer.
+    #[serde(rename = "w")]
+    pub writer: Writer,
+    /// The sequence number up to which all of its changes were seen.
+    #[serde(rename = "q")]
+    pub seen: u64,
+    /// The sequence numbers of its changes after a gap. The changes in the gap were lost with the
+    /// writer.
+    #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
+    pub beyond: Vec<u64>,
+}
+
+/// A proposal for one GC round: a causally stable cut.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GcProposal {
+    /// The ID of the watermark that the proposal builds on.
+    #[serde(rename = "a")]
+    pub after: u64,
+    /// The changes of open writers that every member has on disk.
+    #[serde(rename = "v")]
+    pub vector: VersionVector,
+    /// The writers to close.
+    #[serde(rename = "c", default)]
+    pub closes: Vec<ClosedWriter>,
+    /// The tombstones to drop. Each only deletes a field or a document, and nothing supersedes it.
+    #[serde(rename = "f", default)]
+    pub forgets: Vec<Dot>,
+    /// The members that must acknowledge, as a [`Membership::fingerprint`](super::Membership::fingerprint).
+    #[serde(rename = "m")]
+    pub members: u64,
+}
+
+impl GcProposal {
+    /// Returns the hash that this round contributes to the watermark ID.
+    pub fn id(&self) -> u64 {
+        u64::from_be_bytes(hash(self))
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+}
+
+/// A member's signed acknowledgement of a GC proposal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct GcAck(pub(super) ByteArray<SIGNATURE_LEN>);
+
+impl GcAck {
+    pub(super) fn sign(cut: &GcProposal, key: &Keypair) -> Self {
+        Self(ByteArray::new(key.sign(Domain::Cut, &cut.encode())))
+    }
+
+    /// Returns whether this is a valid signature of `member` for the proposal.
+    pub fn is_valid_for(&self, member: &NodeId, cut: &GcProposal) -> bool {
+        member.verify(Domain::Cut, &cut.encode(), &self.0).is_ok()
+    }
+}
+
+/// A GC proposal together with the members' acknowledgements.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GcCertificate {
+    /// The proposal.
+    #[serde(rename = "c")]
+    pub cut: GcProposal,
+    /// The members, each with its signature.
+    #[serde(rename = "s")]
+    pub consents: Vec<(NodeId, GcAck)>,
+}
+
+impl GcCertificate {
+    /// Returns whether all required members have signed. In addition, this node must be a signer
+    /// or, if it was admitted later, all other members that it knows must be signers.
+    pub fn is_unanimous<'a>(
+        &self,
+        me: &NodeId,
+        others: impl IntoIterator<Item = &'a NodeId>,
+    ) -> bool {
+        let signers: BTreeSet<NodeId> = self.consents.iter().map(|(node, _)| *node).collect();
+        let is_known =
+            signers.contains(me) || others.into_iter().all(|other| signers.contains(other));
+        let bytes = self.cut.encode();
+        is_known
+            && u64::from_be_bytes(hash(&signers)) == self.cut.members
+            && self
+                .consents
+                .iter()
+                .all(|(node, consent)| node.verify(Domain::Cut, &bytes, &consent.0).is_ok())
+    }
+
+    /// Encodes the certificate.
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes a certificate.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(bytes, CERTIFICATE_BYTES_MAX)
+    }
+}
+
+/// The GC watermark: the combined result of all GC rounds so far.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GcWatermark {
+    #[serde(rename = "m")]
+    mark: GcVersion,
+    /// The changes of open writers that every member has.
+    #[serde(rename = "v")]
+    vector: VersionVector,
+    /// The closed writers, each as its [`Writer::fingerprint`].
+    #[serde(rename = "c")]
+    closed: BTreeSet<u64>,
+    /// The most recent rounds, oldest first. Invariant: at most [`RECENT_ROUNDS_MAX`], because
+    /// [`descends_from`](Self::descends_from) tries every subset.
+    #[serde(rename = "l", deserialize_with = "latest")]
+    latest: Vec<GcCertificate>,
+}
+
+impl GcWatermark {
+    /// Returns the version of this watermark.
+    pub fn version(&self) -> GcVersion {
+        self.mark
+    }
+
+    /// Returns whether every member has this change or knows that it is superseded.
+    pub fn covers(&self, dot: &Dot) -> bool {
+        self.vector.covers(dot) || self.has_closed(&dot.writer)
+    }
+
+    /// Returns whether a writer is closed.
+    pub fn has_closed(&self, writer: &Writer) -> bool {
+        !self.closed.is_empty() && self.closed.contains(&writer.fingerprint())
+    }
+
+    /// Returns the number of closed writers.
+    pub fn closed_count(&self) -> usize {
+        self.closed.len()
+    }
+
+    /// Returns how many writers the next round may close.
+    pub(super) fn closing_capacity(&self) -> usize {
+        CLOSED_TOTAL_MAX.saturating_sub(self.closed.len()).min(CLOSED_MAX)
+    }
+
+    /// Returns the most recent GC rounds, oldest first.
+    pub fn recent_rounds(&self) -> &[GcCertificate] {
+        &self.latest
+    }
+
+    /// Returns whether this round is among the most recent ones.
+    pub(super) fn has_recent_round(&self, cut: &GcProposal) -> bool {
+        self.latest.iter().any(|latest| latest.cut == *cut)
+    }
+
+    /// Returns whether `id` identifies this watermark, possibly without some of its recent rounds.
+    pub fn descends_from(&self, id: u64) -> bool {
+        if self.mark.id == id {
+            return true;
+        }
+        let latest: Vec<u64> = self.latest.iter().map(|latest| latest.cut.id()).collect();
+        let without = |some: u32| {
+            let those = latest.iter().enumerate().filter(|(at, _)| some >> at & 1 == 1);
+            those.fold(self.mark.id, |id, (_, cut)| id ^ cut)
+        };
+        (0..1 << latest.len()).any(|some| without(some) == id)
+    }
+
+    /// Returns a copy with one more GC round applied.
+    #[must_use]
+    pub fn with_round(&self, agreed: &GcCertificate) -> Self {
+        let mut floor = self.clone();
+        floor.add(agreed);
+        floor
+    }
+
+    /// Applies a GC round.
+    pub fn add(&mut self, agreed: &GcCertificate) {
+        let cut = &agreed.cut;
+        self.mark = GcVersion { cuts: self.mark.cuts + 1, id: self.mark.id ^ cut.id() };
+        self.closed.extend(cut.closes.iter().map(|closing| closing.writer.fingerprint()));
+        for (writer, seq) in cut.vector.iter() {
+            self.vector.raise(*writer, *seq);
+        }
+        let closed = &self.closed;
+        self.vector.retain(|writer, _| !closed.contains(&writer.fingerprint()));
+        self.latest.push(agreed.clone());
+        let surplus = self.latest.len().saturating_sub(RECENT_ROUNDS_MAX);
+        self.latest.drain(..surplus);
+    }
+
+    /// Encodes the watermark.
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    /// Decodes a watermark.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(bytes, WATERMARK_BYTES_MAX)
+    }
+}
+
+/// Deserializes the recent rounds and enforces their limit, since they may come from a peer or a
+/// file.
+fn latest<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<GcCertificate>, D::Error> {
+    let latest = Vec::<GcCertificate>::deserialize(from)?;
+    match latest.len() {
+        0..=RECENT_ROUNDS_MAX => Ok(latest),
+        found => Err(D::Error::custom(format!(
+            "{found} recent GC rounds; the maximum is {RECENT_ROUNDS_MAX}"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn writer(n: u64) -> Writer {
+        Writer { node: NodeId([1; 32]), incarnation: n }
+    }
+
+    fn certificate(after: u64, closes: u64, open: u64) -> GcCertificate {
+        let closing = ClosedWriter { writer: writer(closes), seen: 3, beyond: vec![5] };
+        let vector = VersionVector::from(vec![(writer(open), 2)]);
+        let cut =
+            GcProposal { after, vector, closes: vec![closing], forgets: Vec::new(), members: 0 };
+        GcCertificate { cut, consents: Vec::new() }
+    }
+
+    #[test]
+    fn watermark_is_independent_of_round_order() {
+        let (one, other) = (certificate(0, 1, 2), certificate(0, 2, 3));
+        let floor = GcWatermark::default();
+        let (both, turned) =
+            (floor.with_round(&one).with_round(&other), floor.with_round(&other).with_round(&one));
+        assert_eq!(both.version(), turned.version());
+        assert_eq!((&both.vector, &both.closed), (&turned.vector, &turned.closed));
+        let dot = |n, seq| Dot { writer: writer(n), seq };
+        assert!(both.covers(&dot(1, 9)) && both.covers(&dot(2, 9)) && both.covers(&dot(3, 2)));
+        assert!(!both.covers(&dot(3, 3)) && !both.covers(&dot(4, 1)));
+        assert_eq!(GcWatermark::decode(&both.encode()).unwrap(), both);
+        assert_eq!(GcCertificate::decode(&one.encode()).unwrap(), one);
+    }
+
+    /// With 32 recent rounds, the subset search would take minutes.
+    #[test]
+    fn watermark_with_too_many_rounds_is_rejected() {
+        let mut floor = GcWatermark {
+            latest: vec![certificate(0, 1, 2); RECENT_ROUNDS_MAX],
+            ..GcWatermark::default()
+        };
+        assert_eq!(GcWatermark::decode(&floor.encode()).unwrap(), floor);
+        floor.latest.push(certificate(0, 1, 2));
+        assert!(GcWatermark::decode(&floor.encode()).is_err());
+    }
+
+    #[test]
+    fn watermark_descends_only_from_recent_ancestors() {
+        let cuts: Vec<GcCertificate> = (0..6).map(|n| certificate(n, n + 10, 1)).collect();
+        let floors = cuts.iter().scan(GcWatermark::default(), |floor, cut| {
+            *floor = floor.with_round(cut);
+            Some(floor.clone())
+        });
+        let floors: Vec<GcWatermark> = floors.collect();
+        let last = &floors[5];
+        assert!((2..6).all(|at| last.descends_from(floors[at].version().id)));
+        assert!(last.descends_from(floors[2].with_round(&cuts[4]).version().id));
+        assert!(
+            !last.descends_from(floors[1].version().id)
+                && !last.descends_from(0)
+                && !last.descends_from(7)
+        );
+    }
+}

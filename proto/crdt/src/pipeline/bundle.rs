@@ -1,0 +1,346 @@
+//! Push batching, in the manner of Nagle's algorithm (RFC 896).
+//!
+//! Each push costs every peer a packet and a signature check, however many changes it contains.
+//! When several nodes write continuously, that dominates their work. So a write that closely
+//! follows the last push waits for more, and all are sent in one frame under one signature.
+//!
+//! A write after a pause of 0.8 s never waits. Nor do the writes of a sole writer, starting with
+//! its second batch after the others stop. Forwarded changes are batched in the same way and keep
+//! their signatures.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::time::Duration;
+
+use peerage_types::id::NodeId;
+use peerage_types::identity::Keypair;
+
+use crate::change::{SIGNATURE_BATCH_MAX, sign_again};
+use crate::{SignedChange, terminates_record};
+
+/// Delay after a push, as a multiple of the mean commit time, and (below) its upper limit. The
+/// commit time reflects the host's load. After one second, peers would request the changes
+/// themselves.
+const WAIT_COMMITS: u32 = 16;
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The multiple for local changes if the last push spanned several commits, which shows that
+/// batching pays off. Forwarded changes never wait this long, because they wait at every hop.
+const BUSY_WAIT_COMMITS: u32 = 48;
+
+/// Delay of a busy node per member that pushed in the meantime, in mean commit times; used if it
+/// gives a longer delay. The more members push, the more time each node spends on their pushes.
+const BUSY_WAIT_COMMITS_PER_NODE: u32 = 16;
+
+/// Per-member delay limit, and (below) the overall limit, for a busy node when more than twenty
+/// members push. These may exceed [`WAIT_MAX`]. With up to 32 members, each node then receives 40
+/// pushes per second.
+const CROWD_WAIT_PER_NODE: Duration = Duration::from_millis(25);
+const CROWD_WAIT_MAX: Duration = Duration::from_millis(800);
+
+/// Time without a local write, in mean commit times, after which a batch is sent early.
+const QUIET_COMMITS: u32 = 32;
+
+/// Inverse weight of one sample in the moving average of the commit time (as in RFC 6298).
+const SMOOTHING: u32 = 8;
+
+/// Batch size in bytes that triggers an immediate push. A batch is also sent once another commit
+/// would not fit under one signature.
+const BYTES_MAX: usize = 64 * 1024;
+
+/// Durable changes that are waiting to be pushed. All times are monotonic.
+#[derive(Debug, Default)]
+pub struct PushBatcher {
+    own: PushQueue,
+    forwarded: PushQueue,
+    /// The members that have pushed since this node last pushed its own changes. Bounded by the
+    /// roster.
+    active_peers: BTreeSet<NodeId>,
+    /// Number of members that pushed while this busy node's previous batch waited. They batch too,
+    /// so their next push may be a while away.
+    active_peers_before: usize,
+    /// When the latest local change was added.
+    last_write: Duration,
+    /// Whether the last push of local changes spanned several commits.
+    is_busy: bool,
+    /// Moving average of the commit time. Invariant: [`WAIT_COMMITS`] times this is at most
+    /// [`WAIT_MAX`].
+    mean_commit_time: Duration,
+    /// Whether the node is about to stop.
+    is_stopping: bool,
+}
+
+#[derive(Debug, Default)]
+struct PushQueue {
+    changes: Vec<SignedChange>,
+    /// Number of commits that the changes belong to.
+    commits: usize,
+    /// Number of changes in the largest of these commits.
+    largest: usize,
+    /// Total size of the changes.
+    bytes: usize,
+    /// Whether any of the changes must be pushed immediately.
+    is_urgent: bool,
+    /// When this queue was last pushed.
+    pushed: Option<Duration>,
+}
+
+impl PushQueue {
+    fn add(&mut self, changes: Vec<SignedChange>, is_urgent: fn(&SignedChange) -> bool) {
+        self.commits += usize::from(!changes.is_empty());
+        self.largest = self.largest.max(changes.len());
+        self.bytes += changes.iter().map(SignedChange::size_bytes).sum::<usize>();
+        self.is_urgent |= changes.iter().any(is_urgent);
+        self.changes.extend(changes);
+    }
+
+    fn deadline(&self, wait: Option<Duration>) -> Option<Duration> {
+        let has_capacity =
+            self.changes.len() + self.largest <= SIGNATURE_BATCH_MAX && self.bytes < BYTES_MAX;
+        let wait = wait.filter(|_| has_capacity && !self.is_urgent);
+        let due = self.pushed.zip(wait).map(|(pushed, wait)| pushed + wait);
+        (!self.changes.is_empty()).then_some(due.unwrap_or_default())
+    }
+
+    fn take(&mut self, now: Duration) -> Vec<SignedChange> {
+        let pushed = if self.commits > 0 { Some(now) } else { self.pushed };
+        mem::replace(self, Self { pushed, ..Self::default() }).changes
+    }
+}
+
+impl PushBatcher {
+    /// Records the duration of a commit.
+    pub fn note_commit(&mut self, took: Duration) {
+        let longest = WAIT_MAX / WAIT_COMMITS;
+        let sum = self.mean_commit_time * (SMOOTHING - 1) + took.min(2 * longest);
+        self.mean_commit_time = (sum / SMOOTHING).min(longest);
+    }
+
+    /// Records that another member pushed changes.
+    pub fn note_peer_push(&mut self, member: NodeId) {
+        self.active_peers.insert(member);
+    }
+
+    /// Disables batching because the node is shutting down.
+    pub fn disable_batching(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Queues the outgoing changes of one commit. `me` is the local node.
+    pub fn add(&mut self, me: NodeId, changes: Vec<SignedChange>, now: Duration) {
+        let (own, forwarded): (Vec<_>, _) =
+            changes.into_iter().partition(|it| it.dot.writer.node == me);
+        if !own.is_empty() {
+            self.last_write = now;
+        }
+        self.own.add(own, |change| change.path.is_reserved());
+        self.forwarded.add(forwarded, |change| terminates_record(change));
+    }
+
+    /// Returns when the batch should be pushed, or `None` if it is empty. Local changes to system
+    /// records never wait, and neither does a forwarded member removal.
+    pub fn due(&self) -> Option<Duration> {
+        let usual = self.mean_commit_time * WAIT_COMMITS;
+        let own = if self.is_busy { self.busy_delay() } else { usual };
+        let [own, forwarded] = [own, usual].map(|wait| (!self.is_stopping).then_some(wait));
+        let own = self.own.deadline(own.filter(|_| self.active_peer_count() > 0));
+        let own = own.map(|due| due.min(self.last_write + self.mean_commit_time * QUIET_COMMITS));
+        own.into_iter().chain(self.forwarded.deadline(forwarded)).min()
+    }
+
+    /// Returns how many other members pushed since the last batch, or while it waited.
+    fn active_peer_count(&self) -> u32 {
+        self.active_peers.len().max(self.active_peers_before) as u32
+    }
+
+    /// Returns how long a busy node delays its changes after its last push.
+    fn busy_delay(&self) -> Duration {
+        let active_peers = self.active_peer_count();
+        let commits = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * active_peers);
+        (self.mean_commit_time * commits)
+            .min((CROWD_WAIT_PER_NODE * active_peers).clamp(WAIT_MAX, CROWD_WAIT_MAX))
+    }
+
+    /// Takes the changes to push now. `key` is the local node's key.
+    pub(super) fn take(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
+        let (commits, mut own) = (self.own.commits, self.own.take(now));
+        if commits > 0 {
+            self.is_busy = commits > 1;
+            let active_peers = mem::take(&mut self.active_peers).len();
+            self.active_peers_before = if self.is_busy { active_peers } else { 0 };
+        }
+        if commits > 1 {
+            own = sign_again(&own, key);
+        }
+        [self.forwarded.take(now), own].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_types::id::DataCenterId;
+    use peerage_types::time::Now;
+
+    use super::*;
+    use crate::{Actor, Edit, Limits, Path, Replica};
+
+    const MS: Duration = Duration::from_millis(1);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn key() -> Keypair {
+        Keypair::from_seed([1; 32])
+    }
+
+    /// Returns `count` changes of one writer, each in its own commit.
+    fn sample_changes(count: usize) -> Vec<SignedChange> {
+        let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
+        let write = |n| {
+            let set = [("f".parse().unwrap(), "x".repeat(300).into())].into();
+            let (edit, now) = (Edit { set, ..Edit::default() }, Now { mono: MS, wall_ms: 1_000 });
+            let path = format!("x/{n}").parse().unwrap();
+            replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change.unwrap()
+        };
+        (0..count).map(write).collect()
+    }
+
+    #[test]
+    fn write_waits_only_after_a_push_with_other_writers() {
+        let (mut bundle, changes) =
+            (PushBatcher::default(), sample_changes(SIGNATURE_BATCH_MAX + 1));
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.note_peer_push(NodeId([2; 32]));
+        assert_eq!(bundle.due(), None);
+        bundle.add(key().node_id(), changes[..1].to_vec(), 5 * MS);
+        assert_eq!(bundle.due(), Some(Duration::ZERO), "it is the first");
+        assert_eq!(bundle.take(&key(), 5 * MS).len(), 1);
+        bundle.add(key().node_id(), changes[1..2].to_vec(), 5 * MS);
+        assert_eq!(bundle.due(), Some(Duration::ZERO), "nobody else writes");
+        bundle.note_peer_push(NodeId([2; 32]));
+        assert_eq!(bundle.due(), Some((5 + WAIT_COMMITS) * MS));
+        (0..SMOOTHING).for_each(|_| bundle.note_commit(Duration::from_secs(9)));
+        assert_eq!(bundle.due(), Some(5 * MS + WAIT_MAX));
+        bundle.add(key().node_id(), changes[2..].to_vec(), 5 * MS);
+        assert_eq!(bundle.due(), Some(Duration::ZERO), "it is full");
+    }
+
+    /// Returns a batcher with a commit time of 1 ms that pushed `commits` commits at time 0. Then
+    /// `active_peers` members pushed, and the next local change was written at `at`.
+    fn batcher_after_push(commits: usize, active_peers: u8, at: Duration) -> PushBatcher {
+        let (mut bundle, changes, me) =
+            (PushBatcher::default(), sample_changes(3), key().node_id());
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.note_peer_push(NodeId([255; 32]));
+        changes[..commits].iter().for_each(|it| bundle.add(me, vec![it.clone()], Duration::ZERO));
+        bundle.take(&key(), Duration::ZERO);
+        (0..2 * active_peers).for_each(|n| bundle.note_peer_push(NodeId([n / 2; 32])));
+        bundle.add(me, changes[2..].to_vec(), at);
+        bundle
+    }
+
+    #[test]
+    fn busy_delay_grows_with_the_number_of_writers() {
+        let due = |commits, active_peers| {
+            batcher_after_push(commits, active_peers, CROWD_WAIT_MAX).due().unwrap()
+        };
+        assert_eq!([due(1, 1), due(1, 31)], [WAIT_COMMITS * MS; 2]);
+        assert_eq!(due(2, 1), BUSY_WAIT_COMMITS * MS);
+        assert_eq!(due(2, 9), 9 * BUSY_WAIT_COMMITS_PER_NODE * MS);
+        assert_eq!(due(2, 100), CROWD_WAIT_MAX);
+    }
+
+    /// If the first commit after a batch were pushed alone whenever no peer's batch arrived in
+    /// between, the delay would restart from its minimum.
+    #[test]
+    fn busy_node_batches_until_peers_are_quiet() {
+        let (mut bundle, changes) = (batcher_after_push(2, 9, MS), sample_changes(2));
+        let mut next_wait = || {
+            bundle.add(key().node_id(), changes[..1].to_vec(), SECOND);
+            bundle.take(&key(), SECOND);
+            bundle.add(key().node_id(), changes[1..].to_vec(), 2 * SECOND);
+            bundle.due().unwrap().saturating_sub(SECOND)
+        };
+        assert_eq!(next_wait(), 9 * BUSY_WAIT_COMMITS_PER_NODE * MS);
+        assert_eq!(next_wait(), Duration::ZERO);
+    }
+
+    #[test]
+    fn delay_exceeds_half_a_second_only_with_many_peers() {
+        let due = |active_peers| {
+            let mut bundle = batcher_after_push(2, active_peers, MS);
+            (0..SMOOTHING).for_each(|_| bundle.note_commit(Duration::from_secs(9)));
+            bundle.due().unwrap()
+        };
+        assert_eq!([1, 20, 24, 100].map(due), [500, 500, 600, 800].map(|ms| ms * MS));
+    }
+
+    /// A batch with a few changes too many would make every member verify a second signature.
+    #[test]
+    fn full_batch_has_one_signature() {
+        let mut bundle = batcher_after_push(2, 9, MS);
+        bundle.take(&key(), MS);
+        bundle.note_peer_push(NodeId([2; 32]));
+        for commit in sample_changes(2 * SIGNATURE_BATCH_MAX).chunks(3) {
+            if bundle.due().is_none_or(|due| due > MS) {
+                bundle.add(key().node_id(), commit.to_vec(), MS);
+            }
+        }
+        let signed_with = Vec::from_iter(bundle.take(&key(), MS).iter().map(|it| it.bytes()[1]));
+        assert_eq!(signed_with, [63; 63]);
+    }
+
+    #[test]
+    fn batch_is_sent_soon_after_writes_stop() {
+        let mut bundle = batcher_after_push(2, 31, MS);
+        // A commit with only remote changes does not extend the delay.
+        bundle.add(key().node_id(), Vec::new(), 9 * MS);
+        assert_eq!(bundle.due(), Some((1 + QUIET_COMMITS) * MS));
+    }
+
+    #[test]
+    fn forwarded_changes_are_batched_and_keep_signatures() {
+        let (mut bundle, changes, me) =
+            (PushBatcher::default(), sample_changes(3), Keypair::from_seed([2; 32]));
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.add(me.node_id(), changes[..1].to_vec(), 5 * MS);
+        assert_eq!(bundle.due(), Some(Duration::ZERO));
+        bundle.take(&me, MS);
+        changes[1..]
+            .iter()
+            .for_each(|change| bundle.add(me.node_id(), vec![change.clone()], 5 * MS));
+        assert_eq!(bundle.due(), Some((1 + WAIT_COMMITS) * MS));
+        bundle.disable_batching();
+        assert_eq!(bundle.due(), Some(Duration::ZERO));
+        let sent = bundle.take(&me, MS);
+        assert!(sent.iter().map(SignedChange::bytes).eq(changes[1..].iter().map(|it| it.bytes())));
+    }
+
+    #[test]
+    fn member_removal_is_forwarded_immediately() {
+        let (mut bundle, me) = (PushBatcher::default(), Keypair::from_seed([2; 32]));
+        bundle.note_commit(SMOOTHING * MS);
+        bundle.add(me.node_id(), sample_changes(1), 5 * MS);
+        bundle.take(&me, MS);
+        let mut replica = Replica::new(DataCenterId([1; 16]), key(), Limits::default());
+        let edit = Edit { set: [("removed".parse().unwrap(), 1.into())].into(), ..Edit::default() };
+        let (path, now) = (Path::of_member(&me.node_id()), Now { mono: MS, wall_ms: 1_000 });
+        let removal = replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change;
+        bundle.add(me.node_id(), Vec::from_iter(removal), 5 * MS);
+        assert_eq!(bundle.due(), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn batched_changes_keep_identity_and_share_a_signature() {
+        let (mut bundle, mut changes) = (PushBatcher::default(), sample_changes(6));
+        // One signature can only cover consecutive sequence numbers.
+        changes.remove(4);
+        changes.iter().for_each(|change| bundle.add(key().node_id(), vec![change.clone()], 5 * MS));
+        let sent = bundle.take(&key(), MS);
+        let read = sent.iter().map(|change| SignedChange::verify(change.bytes()).unwrap());
+        assert!(
+            read.zip(&changes)
+                .all(|(read, change)| read.is_same_change(change) && *read == **change)
+        );
+        let signed_with = sent.iter().map(|change| change.bytes()[1]).collect::<Vec<_>>();
+        assert_eq!(signed_with, [4, 4, 4, 4, 1]);
+    }
+}

@@ -1,0 +1,480 @@
+//! The write pipeline: group commit for a replica. Requests are applied in memory as they arrive
+//! and committed in groups, and their effects are released only once the commit is durable.
+//!
+//! One commit runs at a time. Requests that arrive meanwhile form the next group, so one fsync
+//! serves them all. Nothing is released before it is durable: no push, acknowledgement or view
+//! update, and no reply to a read that saw a local write. If a commit fails, everything since the
+//! last successful one is discarded, all waiting callers get an error, and the pipeline continues
+//! from the state on disk.
+//!
+//! There are two exceptions. Local watchers are notified of a setting that is already durable on
+//! another node as soon as reads can see it ([`WritePipeline::take_early_notifications`]). And views are read from
+//! [`WritePipeline::replica`], where a document that was just committed may already have been written again,
+//! so a view can show that second write one commit early.
+//!
+//! The pipeline has no clock, disk or channels. Its owner submits requests, calls
+//! [`WritePipeline::poll`], stores the returned commit, reports the result, and acts on the resulting
+//! [`PostCommit`]. `R` is the owner's reply type.
+
+mod bundle;
+mod pacing;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerage_types::time::Now;
+
+use super::sync::ProvenVector;
+use super::{
+    Actor, Commit, Dot, Edit, EditOutcome, Field, GcAck, GcCertificate, GcProposal, Outputs, Path,
+    Replica, ReplicaSnapshot, Resync, SignedChange, StoreOp, WriteError,
+};
+
+pub use bundle::PushBatcher;
+pub use pacing::Pacing;
+
+/// Maximum number of replies waiting for one commit. Further callers must wait.
+pub const GROUP_MAX: usize = 512;
+
+/// A replica together with its operations that are not durable yet.
+#[derive(Debug)]
+pub struct WritePipeline<R> {
+    replica: Replica,
+    /// The group that is being collected for the next commit.
+    pending: Group<R>,
+    /// The commit in flight, and its group. Invariant: the commit is not empty, and the group's own
+    /// `commit` is empty because it was moved here.
+    committing: Option<(Arc<Commit>, Group<R>)>,
+    /// Queued resyncs, which start once all pending operations are durable.
+    resyncs: VecDeque<PendingResync<R>>,
+    /// The replica that replaces the current one when the resync commit in flight is durable.
+    next: Option<Replica>,
+    /// The changes that were about to be notified when a commit failed. Set until the replica is
+    /// reloaded from disk.
+    lost: Option<BTreeSet<Dot>>,
+    /// Whether any commit has failed.
+    has_failed: bool,
+}
+
+/// A queued request to resync from a member's snapshot.
+#[derive(Debug)]
+struct PendingResync<R> {
+    holdings: ReplicaSnapshot,
+    now: Now,
+    reply: R,
+}
+
+/// The next action for the owner of the pipeline.
+#[derive(Debug)]
+#[must_use = "callers are waiting for this action"]
+pub enum PipelineAction<R> {
+    /// Store this commit atomically, then call [`WritePipeline::committed`] or [`WritePipeline::failed`].
+    Commit(Arc<Commit>),
+    /// Nothing needs to be stored. Act on these outputs immediately.
+    Speak(PostCommit<R>),
+}
+
+/// The outputs of a group, released because all of its changes are durable.
+///
+/// Handle the fields in order. Then a caller that gets its reply sees views that include its
+/// commit, and a watcher only hears of changes that are already acknowledged.
+#[derive(Debug)]
+#[must_use = "callers are waiting for these outputs"]
+pub struct PostCommit<R> {
+    /// The newly applied changes. The owner updates the views with them first, and notifies local
+    /// watchers last.
+    pub news: Vec<SignedChange>,
+    /// Trials that ended, to be reported to local watchers.
+    pub ended: Vec<SignedChange>,
+    /// Changes to push to peers.
+    pub push: Vec<SignedChange>,
+    /// Changes to push to peers with a request for a receipt once they are durable there.
+    pub ask: Vec<SignedChange>,
+    /// The replies to send to the callers.
+    pub replies: Vec<R>,
+    /// Whether anything was written to disk.
+    pub stored: bool,
+    /// Whether documents may have changed beyond those in `news`. If so, the owner rebuilds all
+    /// views.
+    pub anew: bool,
+}
+
+/// The result of a write that is applied in memory but not durable yet.
+#[derive(Debug)]
+pub struct AcceptedWrite {
+    /// The result for each document, in the order of the edits.
+    pub written: Vec<EditOutcome>,
+    /// The changes for which peers are asked for receipts, if receipts were requested.
+    pub asked: BTreeSet<Dot>,
+}
+
+/// The operations that share one commit.
+#[derive(Debug)]
+struct Group<R> {
+    outputs: Outputs,
+    /// The outgoing changes that need receipts.
+    receipt_dots: BTreeSet<Dot>,
+    /// Whether the group contains a local write, which reads must not reveal before it is durable.
+    has_local_write: bool,
+    replies: Vec<R>,
+}
+
+impl<R> Default for Group<R> {
+    fn default() -> Self {
+        let (outputs, asked) = (Outputs::default(), BTreeSet::new());
+        Self { outputs, receipt_dots: asked, has_local_write: false, replies: Vec::new() }
+    }
+}
+
+impl<R> Group<R> {
+    fn is_empty(&self) -> bool {
+        let Outputs { commit, send, notify, ended, .. } = &self.outputs;
+        let outgoing = [send, notify, ended];
+        self.replies.is_empty()
+            && commit.is_empty()
+            && outgoing.iter().all(|outgoing| outgoing.is_empty())
+    }
+}
+
+impl<R> WritePipeline<R> {
+    /// Creates a pipeline for a replica that is fully durable.
+    pub fn new(replica: Replica) -> Self {
+        let (pending, committing, resyncs) = (Group::default(), None, VecDeque::new());
+        Self { replica, pending, committing, resyncs, next: None, lost: None, has_failed: false }
+    }
+
+    /// Returns the replica, including operations that are not durable yet. The latest local changes
+    /// may be unsigned, and then cannot be encoded.
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Like [`replica`](Self::replica), but signs all changes first so that they can be encoded.
+    pub fn signed_replica(&mut self) -> &Replica {
+        self.replica.sign();
+        &self.replica
+    }
+
+    /// Drains a push batch and returns the changes to push.
+    pub fn drain_batch(&self, bundle: &mut PushBatcher, now: Duration) -> Vec<SignedChange> {
+        bundle.take(&self.replica.key, now)
+    }
+
+    /// Returns the commit in flight.
+    pub fn commit_in_flight(&self) -> Option<&Commit> {
+        self.committing.as_ref().map(|(commit, _)| &**commit)
+    }
+
+    /// Returns how many more replies the next commit can take. Callers must wait while this is 0,
+    /// which it also is during a resync.
+    pub fn remaining_capacity(&self) -> usize {
+        if !self.resyncs.is_empty() || self.next.is_some() {
+            return 0;
+        }
+        GROUP_MAX.saturating_sub(self.pending.replies.len())
+    }
+
+    /// Applies `edits` as one commit; see [`Replica::write_all`].
+    ///
+    /// If `receipt` is set, peers are asked to confirm that they have stored the changes. For an
+    /// edit that changes nothing, the existing changes with those values are then pushed again.
+    ///
+    /// # Errors
+    /// [`WriteError`] if the write is rejected. Nothing is changed.
+    pub fn write(
+        &mut self,
+        edits: Vec<(Path, Edit)>,
+        actor: Actor,
+        incarnation: u64,
+        receipt: bool,
+        now: Now,
+    ) -> Result<AcceptedWrite, WriteError> {
+        let fields_of = |edit: &Edit| edit.set.keys().cloned().collect::<BTreeSet<_>>();
+        let touched = receipt.then(|| edits.iter().map(|(_, edit)| fields_of(edit)).collect());
+        let touched: Vec<BTreeSet<Field>> = touched.unwrap_or_default();
+        let (written, outputs) = self.replica.write_unsigned(edits, actor, incarnation, now)?;
+        self.pending.has_local_write |= !outputs.commit.is_empty();
+        self.add_to_group(outputs);
+        let mut asked = BTreeSet::new();
+        for (written, fields) in written.iter().zip(&touched) {
+            match &written.change {
+                Some(change) => drop(asked.insert(change.dot)),
+                // Peers may lack the earlier changes that set the same values.
+                None => {
+                    let existing = changes_setting(&self.replica, &written.path, fields);
+                    asked.extend(existing.keys());
+                    self.pending.outputs.send.extend(existing.into_values());
+                }
+            }
+        }
+        self.pending.receipt_dots.extend(&asked);
+        Ok(AcceptedWrite { written, asked })
+    }
+
+    /// Merges changes from peers; see [`Replica::merge`]. Returns whether all were accepted.
+    pub fn merge(
+        &mut self,
+        changes: impl IntoIterator<Item = SignedChange>,
+        relay: bool,
+        now: Now,
+    ) -> bool {
+        self.merge_with(changes, |replica, change| replica.merge(change, relay, now))
+    }
+
+    /// Like [`merge`](Self::merge), for changes that serve as proof, such as an admission; see
+    /// [`Replica::merge_proof`].
+    pub fn merge_proof(
+        &mut self,
+        changes: impl IntoIterator<Item = SignedChange>,
+        relay: bool,
+        now: Now,
+    ) -> bool {
+        self.merge_with(changes, |replica, change| replica.merge_proof(change, relay, now))
+    }
+
+    fn merge_with(
+        &mut self,
+        changes: impl IntoIterator<Item = SignedChange>,
+        merge: impl Fn(&mut Replica, SignedChange) -> Outputs,
+    ) -> bool {
+        let mut all = true;
+        for change in changes {
+            let outputs = merge(&mut self.replica, change);
+            all &= !outputs.untaken;
+            self.add_to_group(outputs);
+        }
+        all
+    }
+
+    /// Writes the equivocation evidence that earlier merges produced ([`Outputs::testimony`]), so
+    /// that it is committed with them. `incarnation` supplies a random number. Returns the errors
+    /// of any failed writes.
+    pub fn write_equivocation_evidence(
+        &mut self,
+        mut incarnation: impl FnMut() -> u64,
+        now: Now,
+    ) -> Vec<WriteError> {
+        let testimony = mem::take(&mut self.pending.outputs.testimony);
+        let write = |(path, edit)| {
+            let edits = self.replica.lacks_evidence(&path, &edit).then(|| vec![(path, edit)])?;
+            self.write(edits, Actor::agent(), incarnation(), false, now).err()
+        };
+        testimony.into_iter().filter_map(write).collect()
+    }
+
+    /// Adopts a peer's version vector at the end of a sync session; see [`Replica::absorb`].
+    pub fn absorb(&mut self, seen: &ProvenVector) {
+        let outputs = self.replica.absorb(seen);
+        self.add_to_group(outputs);
+    }
+
+    /// Applies a GC round that all members have acknowledged; see [`Replica::apply_gc`]. Returns whether
+    /// it could be applied.
+    pub fn apply_gc(&mut self, agreed: &GcCertificate) -> bool {
+        let outputs = self.replica.apply_gc(agreed);
+        let added = outputs.is_some();
+        outputs.into_iter().for_each(|outputs| self.add_to_group(outputs));
+        added
+    }
+
+    /// Acknowledges a GC proposal; see [`Replica::ack_gc`].
+    ///
+    /// # Errors
+    /// [`GcRejection`](super::GcRejection) if this node rejects the proposal.
+    pub fn ack_gc(&mut self, cut: &GcProposal) -> Result<GcAck, super::GcRejection> {
+        self.replica.ack_gc(cut)
+    }
+
+    /// Queues a resync from a member's snapshot; see [`Replica::resync_from`].
+    ///
+    /// The resync starts once all pending operations are durable, and is skipped if the local GC
+    /// watermark has caught up by then. `reply` is released when the resync is durable. Until then
+    /// no requests are accepted; see [`remaining_capacity`](Self::remaining_capacity).
+    pub fn request_resync(&mut self, holdings: ReplicaSnapshot, now: Now, reply: R) {
+        self.resyncs.push_back(PendingResync { holdings, now, reply });
+    }
+
+    /// Evicts history; see [`Replica::compact`]. Returns the number of changes that were evicted or
+    /// abridged.
+    pub fn compact(&mut self) -> u64 {
+        let outputs = self.replica.compact();
+        let forgets = |op: &&StoreOp| matches!(op, StoreOp::Forget(_) | StoreOp::Put(_));
+        let forgotten = outputs.commit.ops.iter().filter(forgets).count();
+        self.add_to_group(outputs);
+        forgotten as u64
+    }
+
+    /// Holds a reply until all operations so far are durable. This is needed even if the request
+    /// changed nothing, because the state that it saw may not be durable yet.
+    pub fn reply_after_commit(&mut self, reply: R) {
+        debug_assert!(self.lost.is_none(), "no requests are allowed until the replica is reloaded");
+        self.pending.replies.push(reply);
+    }
+
+    /// Returns the reply to a read if it may be sent immediately. While a local write is not
+    /// durable, the reply could reveal that write, so it is held until the commit.
+    #[must_use = "a returned reply must be sent"]
+    pub fn gate_read_reply(&mut self, reply: R) -> Option<R> {
+        let writing = self.committing.as_ref().is_some_and(|(_, group)| group.has_local_write);
+        if !writing && !self.pending.has_local_write {
+            return Some(reply);
+        }
+        self.reply_after_commit(reply);
+        None
+    }
+
+    /// Returns the monotonic time at which to call [`notify_overdue`](Self::notify_overdue), or `None`
+    /// if nothing is waiting.
+    pub fn overdue_at(&self) -> Option<Duration> {
+        self.replica.overdue_at().into_iter().chain(self.replica.trials_due()).min()
+    }
+
+    /// Queues notifications for expired trials, and for changes that have waited too long for the
+    /// rest of their commit. Returns those changes.
+    pub fn notify_overdue(&mut self, now: Now) -> &[SignedChange] {
+        if self.replica.trials_due().is_some_and(|due| due <= now.mono) {
+            let outputs = self.replica.end_trials(now);
+            self.add_to_group(outputs);
+        }
+        let before = self.pending.outputs.notify.len();
+        if self.replica.overdue_at().is_some_and(|due| due <= now.mono) {
+            let outputs = self.replica.notify_overdue(now);
+            self.add_to_group(outputs);
+        }
+        &self.pending.outputs.notify[before..]
+    }
+
+    fn add_to_group(&mut self, outputs: Outputs) {
+        debug_assert!(self.lost.is_none(), "no requests are allowed until the replica is reloaded");
+        debug_assert!(self.next.is_none(), "no requests are allowed during a resync");
+        self.pending.outputs.extend(outputs);
+    }
+
+    /// Returns the owner's next action. Returns `None` while a commit is in flight, between
+    /// [`failed`](Self::failed) and [`reloaded`](Self::reloaded), and if nothing is pending.
+    pub fn poll(&mut self) -> Option<PipelineAction<R>> {
+        if self.committing.is_some() || self.lost.is_some() {
+            return None;
+        }
+        if self.pending.is_empty() {
+            return self.resyncs.pop_front().map(|resync| self.start_resync(resync));
+        }
+        self.replica.sign();
+        let mut group = mem::take(&mut self.pending);
+        let commit = mem::take(&mut group.outputs.commit);
+        if commit.is_empty() {
+            return Some(PipelineAction::Speak(post_commit(group, false)));
+        }
+        let commit = Arc::new(commit);
+        self.committing = Some((commit.clone(), group));
+        Some(PipelineAction::Commit(commit))
+    }
+
+    /// Takes the notifications that need not wait for the local disk, from the commit in flight or
+    /// else the next one. These are standalone settings changes that are already durable on another
+    /// node.
+    ///
+    /// If the commit fails, the changes are notified a second time when they arrive again, and
+    /// early notification is disabled from then on.
+    pub fn take_early_notifications(&mut self) -> Vec<SignedChange> {
+        let group = self.committing.as_mut().map_or(&mut self.pending, |(_, group)| group);
+        let is_plain =
+            |change: &SignedChange| !change.path.is_reserved() && change.commit.is_none();
+        let waits = self.has_failed
+            || self.next.is_some()
+            || group.has_local_write
+            || !group.outputs.notify.iter().all(is_plain);
+        if waits { Vec::new() } else { mem::take(&mut group.outputs.notify) }
+    }
+
+    /// Returns whether the next commit only writes to disk, with nothing to send or notify
+    /// afterwards.
+    pub fn is_silent(&self) -> bool {
+        let Outputs { commit, send, notify, ended, .. } = &self.pending.outputs;
+        !commit.is_empty() && [send, notify, ended].iter().all(|outgoing| outgoing.is_empty())
+    }
+
+    fn start_resync(&mut self, resync: PendingResync<R>) -> PipelineAction<R> {
+        let PendingResync { holdings, now, reply } = resync;
+        let mut group = Group { replies: vec![reply], ..Group::default() };
+        if holdings.floor.version() <= self.replica.stored_gc_watermark().version() {
+            // Another resync or a GC round has already brought this node up to date.
+            return PipelineAction::Speak(post_commit(group, false));
+        }
+        let Resync { replica, commit, news } = self.replica.resync_from(holdings, now);
+        group.outputs.notify = news;
+        let commit = Arc::new(commit);
+        self.next = Some(replica);
+        self.committing = Some((commit.clone(), group));
+        PipelineAction::Commit(commit)
+    }
+
+    /// Reports that the commit in flight is durable. Returns the outputs that may now be released.
+    ///
+    /// # Panics
+    /// If no commit is in flight.
+    pub fn committed(&mut self) -> PostCommit<R> {
+        let (commit, group) = self.committing.take().expect("a commit is in flight");
+        let next = self.next.take();
+        let resynced = next.is_some();
+        match next {
+            Some(next) => self.replica = next,
+            None => self.replica.committed(&commit),
+        }
+        PostCommit { anew: resynced, ..post_commit(group, true) }
+    }
+
+    /// Reports that the commit in flight failed, which also discards the pending group. Returns the
+    /// replies of all waiting callers, none of whose requests took effect. No requests may be
+    /// submitted until [`reloaded`](Self::reloaded).
+    ///
+    /// # Panics
+    /// If no commit is in flight.
+    pub fn failed(&mut self) -> Vec<R> {
+        let (_, failed) = self.committing.take().expect("a commit is in flight");
+        let gathered = mem::take(&mut self.pending);
+        let news = failed.outputs.notify.iter().chain(&gathered.outputs.notify);
+        self.lost = Some(news.map(|change| change.dot).collect());
+        (self.next, self.has_failed) = (None, true);
+        let resync = self.resyncs.drain(..).map(|resync| resync.reply);
+        failed.replies.into_iter().chain(gathered.replies).chain(resync).collect()
+    }
+
+    /// Continues from the state on disk after a failed commit. Returns the stored changes that were
+    /// never notified, for the owner to notify now.
+    ///
+    /// The process writes under a new incarnation from here on, because the failed commit may have
+    /// reached the disk after all.
+    pub fn reloaded(&mut self, replica: Replica) -> Vec<SignedChange> {
+        let before = mem::replace(&mut self.replica, replica);
+        let unnotified = self.lost.take().unwrap_or_default();
+        self.replica.resume_from(&before, &unnotified)
+    }
+}
+
+/// Converts a durable group into its outputs.
+fn post_commit<R>(group: Group<R>, stored: bool) -> PostCommit<R> {
+    let Group {
+        outputs: Outputs { send, notify, ended, .. }, receipt_dots: asked, replies, ..
+    } = group;
+    let (ask, push) = match asked.is_empty() {
+        true => (Vec::new(), send),
+        false => send.into_iter().partition(|change| asked.contains(&change.dot)),
+    };
+    PostCommit { news: notify, ended, push, ask, replies, stored, anew: false }
+}
+
+/// Returns the changes that set the current values of `fields`.
+fn changes_setting(
+    replica: &Replica,
+    path: &Path,
+    fields: &BTreeSet<Field>,
+) -> BTreeMap<Dot, SignedChange> {
+    let live = replica.document(path).into_iter().flat_map(|document| document.fields());
+    let live = live.filter(|(field, _, _)| fields.contains(*field));
+    live.map(|(_, _, change)| (change.dot, change.clone())).collect()
+}

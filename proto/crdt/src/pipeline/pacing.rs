@@ -1,0 +1,146 @@
+//! The group-commit delay: how long a commit waits for more work.
+//!
+//! Each commit costs a local fsync, plus a packet and a signature check on every peer. So remote
+//! changes that no caller is waiting for are left for the next commit. And, as in journaling file
+//! systems, a commit waits for as many concurrent writers as the previous one had. A lone writer
+//! never waits.
+
+use std::time::Duration;
+
+/// How long remote changes may stay in memory only. They are already durable on their writers.
+const MERGES_WAIT: Duration = Duration::from_millis(10);
+
+/// The same delay for a node that is itself writing, whose next write will probably commit them.
+const MERGES_WAIT_FOR_WRITE: Duration = Duration::from_millis(50);
+
+/// A node counts as writing if two commits with local writes finished within this window.
+const WRITING_WINDOW: Duration = Duration::from_millis(250);
+
+/// Maximum number of queued pushes for which the longer delay applies. A peer may have only 16
+/// pushes waiting for a commit, so a long delay would stall a peer that pushes often.
+const PUSHES_WAITING_MAX: usize = 8;
+
+/// How long a write waits for other writers, as a multiple of the last commit's duration, and
+/// (below) its upper limit.
+const WRITERS_WAIT_COMMITS: u32 = 3;
+const WRITERS_WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// Decides when the next commit starts, based on its contents and on the previous commits. All
+/// times are monotonic.
+#[derive(Debug, Default)]
+pub struct Pacing {
+    /// Number of local writes in the next commit.
+    writes: usize,
+    /// Number of pushes from peers in the next commit.
+    pushes: usize,
+    /// Whether a caller other than a writer is waiting for the next commit.
+    is_urgent: bool,
+    /// The number of writes in the commit in flight, and its start time.
+    running: (usize, Duration),
+    /// The number of writers expected, and the deadline for them.
+    expected: (usize, Duration),
+    /// When the last two commits with local writes finished, oldest first.
+    written: [Option<Duration>; 2],
+}
+
+impl Pacing {
+    /// Records that a local write joined the next commit.
+    pub fn write(&mut self) {
+        self.writes += 1;
+    }
+
+    /// Records that a peer's push joined the next commit.
+    pub fn push(&mut self) {
+        self.pushes += 1;
+    }
+
+    /// Records that a caller other than a writer is waiting, so the next commit must not be
+    /// delayed.
+    pub fn hurry(&mut self) {
+        self.is_urgent = true;
+    }
+
+    /// Returns when the next commit should start. `since` is the earliest time at which it could
+    /// have started.
+    pub fn start_time(&self, since: Duration, is_silent: bool) -> Duration {
+        let is_writing = self.written[0].is_some_and(|written| since < written + WRITING_WINDOW);
+        let awaits_write = is_writing && self.pushes <= PUSHES_WAITING_MAX;
+        match self.writes {
+            _ if self.is_urgent => since,
+            0 if is_silent && awaits_write => since + MERGES_WAIT_FOR_WRITE,
+            0 if is_silent => since + MERGES_WAIT,
+            writes if (1..self.expected.0).contains(&writes) => self.expected.1,
+            _ => since,
+        }
+    }
+
+    /// Records that a commit has started.
+    pub fn begin(&mut self, now: Duration) {
+        self.running = (std::mem::take(&mut self.writes), now);
+        (self.pushes, self.is_urgent) = (0, false);
+    }
+
+    /// Records that the commit is durable, and expects its writers to write again soon. Returns the
+    /// commit's duration.
+    pub fn end(&mut self, now: Duration) -> Duration {
+        let (writes, took) = (self.running.0, now.saturating_sub(self.running.1));
+        if writes > 0 {
+            let wait = (took * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
+            self.expected = (writes + self.writes, now + wait);
+            self.written = [self.written[1], Some(now)];
+        }
+        took
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn commit_waits_for_previous_number_of_writers() {
+        for (before, now, waits) in [(1, 1, 0), (3, 2, 3), (3, 3, 0)] {
+            let mut pacing = Pacing::default();
+            (0..before).for_each(|_| pacing.write());
+            pacing.begin(Duration::ZERO);
+            pacing.end(MS);
+            (0..now).for_each(|_| pacing.write());
+            assert_eq!(pacing.start_time(MS, false), MS + waits * MS, "{now} after {before}");
+        }
+    }
+
+    #[test]
+    fn remote_changes_are_delayed_unless_urgent() {
+        let mut pacing = Pacing::default();
+        assert_eq!([true, false].map(|it| pacing.start_time(MS, it)), [MS + MERGES_WAIT, MS]);
+        pacing.hurry();
+        assert_eq!(pacing.start_time(MS, true), MS);
+    }
+
+    #[test]
+    fn remote_changes_wait_longer_while_node_writes() {
+        let mut pacing = Pacing::default();
+        let mut wait_after_write = |at: Duration| {
+            pacing.write();
+            pacing.begin(at);
+            pacing.end(at);
+            [at, at + WRITING_WINDOW].map(|since| pacing.start_time(since, true) - since)
+        };
+        assert_eq!(wait_after_write(MS), [MERGES_WAIT; 2]);
+        assert_eq!(wait_after_write(90 * MS), [MERGES_WAIT_FOR_WRITE, MERGES_WAIT]);
+        assert_eq!(wait_after_write(900 * MS), [MERGES_WAIT; 2]);
+    }
+
+    #[test]
+    fn queued_pushes_end_the_longer_delay() {
+        let mut pacing = Pacing { written: [Some(MS); 2], ..Pacing::default() };
+        (0..PUSHES_WAITING_MAX).for_each(|_| pacing.push());
+        assert_eq!(pacing.start_time(MS, true), MS + MERGES_WAIT_FOR_WRITE);
+        pacing.push();
+        assert_eq!(pacing.start_time(MS, true), MS + MERGES_WAIT);
+        pacing.begin(MS);
+        assert_eq!(pacing.start_time(MS, true), MS + MERGES_WAIT_FOR_WRITE);
+    }
+}

@@ -1,0 +1,429 @@
+//! Quotas: storage accounting, history eviction and the rejection of writes.
+//!
+//! *Live* changes, which have a current or conflicting value, count against the quota. *History*
+//! consists of superseded changes and the superseded values of live changes, and may use the
+//! remaining space. If the total exceeds the quota, the oldest history is evicted ahead of the
+//! usual retention of 32 changes and 30 days. A live change then loses its superseded values (see
+//! [`super::change`]), except the small ones, which its signature covers directly. *Tombstones*
+//! only delete a field or a document. They are kept because they hide concurrent writes that arrive
+//! late; they carry no values, so they are small and never rejected.
+//!
+//! Eviction needs no coordination. A node may evict a change that is fully superseded and covered
+//! by its version vector, because the remaining changes reference everything that they superseded
+//! (see [`super::document`]). A peer that has neither gets the remaining changes and the vector.
+//! Abridged changes are sent last, and a peer accepts one only if it has the changes that
+//! superseded the omitted values. So a member cannot delete values by omitting them.
+//!
+//! A node applies the quota only to its own writes. It merges a change that another node has
+//! acknowledged regardless of size, or the nodes would never converge. Memory is therefore bounded
+//! only by the check that each writer makes against its own copy, and each side of a partition can
+//! fill the space that was free when it began. If the live changes exceed the quota after the
+//! partition heals, all history is evicted and writes that add live bytes are rejected until usage
+//! drops. Merging stops only in a flood ([`Replica::is_flooded_by`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use peerage_types::id::NodeId;
+use peerage_types::time::Hlc;
+
+use super::change::Change;
+use super::document::{Document, ENDING_FIELDS, Evictable};
+use super::path::Path;
+use super::quota_error::{PrefixUsage, QuotaExceeded};
+use super::sizes::{Bytes, Sizes};
+use super::vector::Dot;
+use super::{Commit, Outputs, Replica, SignedChange, StoreOp, WriteError, is_seen};
+
+/// Bytes reserved for system records (members, permissions, invitations). The same amount is
+/// available again for repairs when the settings quota is exhausted.
+pub const RESERVE_BYTES: usize = 16_000_000;
+
+/// Quota usage, in percent, at which the nearly-full warning is raised.
+const WARN_PERCENT: usize = 95;
+
+/// Quota usage, in percent, below which the warning is cleared.
+const CLEAR_PERCENT: usize = 90;
+
+/// Total usage, as a multiple of the quota, above which changes from nodes that wrote too much are
+/// rejected.
+const FLOOD_FACTOR: usize = 3;
+
+/// Total usage, as a multiple of the quota, above which changes from all nodes are rejected. A
+/// member could otherwise spread a flood over nodes that it admits, each staying below the quota.
+const CEILING_FACTOR: usize = 4;
+
+/// Maximum number of changes evicted in one step.
+pub const EVICTIONS_MAX: usize = 4096;
+
+/// Number of largest path prefixes listed in a quota error.
+const LISTED_PREFIXES_MAX: usize = 3;
+
+/// The storage usage and quotas of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuotaUsage {
+    /// Storage used by settings.
+    pub settings: Sizes,
+    /// Storage used by system records.
+    pub records: Sizes,
+    /// The quota for live settings, in bytes.
+    pub limit: usize,
+    /// Bytes reserved for system records.
+    pub reserve: usize,
+}
+
+impl QuotaUsage {
+    /// Returns a warning if the settings quota is nearly exhausted. If the warning `is_active`
+    /// already, it stays until usage has dropped clearly.
+    pub fn nearly_full_warning(&self, is_active: bool) -> Option<String> {
+        let percent = if is_active { CLEAR_PERCENT } else { WARN_PERCENT };
+        let short = self.settings.live >= self.limit / 100 * percent;
+        short.then(|| {
+            format!(
+                "the settings are nearly full: of the {} allowed, more than {CLEAR_PERCENT} % is \
+                 in use; writes that exceed the quota will be refused",
+                Bytes(self.limit)
+            )
+        })
+    }
+}
+
+/// Storage accounting for either the settings or the system records. Invariant: `sizes` is the sum
+/// over the pool's documents.
+#[derive(Debug, Default)]
+pub(super) struct Pool {
+    pub(super) sizes: Sizes,
+    /// Fully superseded changes, oldest first.
+    superseded: BTreeSet<(Hlc, Dot)>,
+    /// Partly superseded changes with values that can be omitted, oldest first.
+    abridgeable: BTreeSet<(Hlc, Dot)>,
+}
+
+impl Pool {
+    /// Records that a document's sizes changed from `before` to `after`.
+    pub(super) fn update_sizes(&mut self, before: Sizes, after: Sizes) {
+        self.sizes += after;
+        self.sizes -= before;
+    }
+
+    /// Registers history that has become evictable.
+    pub(super) fn add_evictable(&mut self, yields: Vec<Evictable>) {
+        for one in yields {
+            match one {
+                Evictable::Whole(stamp, dot) => {
+                    self.abridgeable.remove(&(stamp.at, dot));
+                    self.superseded.insert((stamp.at, dot));
+                }
+                Evictable::Part(stamp, dot) => drop(self.abridgeable.insert((stamp.at, dot))),
+            }
+        }
+    }
+}
+
+impl Pool {
+    /// Unregisters a change that its document no longer contains.
+    pub(super) fn remove_evictable(&mut self, change: &SignedChange) {
+        self.superseded.remove(&(change.at, change.dot));
+        self.abridgeable.remove(&(change.at, change.dot));
+    }
+}
+
+impl Replica {
+    /// Returns the node whose changes use the most space, and their size in bytes.
+    pub fn largest_writer(&self) -> Option<(NodeId, usize)> {
+        self.by_node.iter().map(|(node, bytes)| (*node, *bytes)).max_by_key(|(_, bytes)| *bytes)
+    }
+
+    /// Returns whether changes from `node` are rejected as a flood, because it or the cluster as a
+    /// whole wrote too much.
+    pub fn is_flooded_by(&self, node: &NodeId) -> bool {
+        self.is_at_ceiling() || self.is_flooder(node)
+    }
+
+    /// Returns whether `change` is rejected as part of a flood. At the ceiling, changes that help
+    /// to end the flood are still accepted.
+    pub(super) fn rejects_as_flood(&self, change: &SignedChange) -> bool {
+        let writer = change.dot.writer.node;
+        let helps = |document: &Document| {
+            let freed =
+                if change.remove { document.sizes().live } else { document.bytes_freed_by(change) };
+            let ends_once = |field: &&str| {
+                change.set.contains_key(*field)
+                    && document.siblings(field).all(|sibling| sibling.dot.writer.node != writer)
+            };
+            freed >= change.size_bytes() && document.was_seen_by(change)
+                || change.path.is_member_record()
+                    && self.has_member_record(&writer)
+                    && ENDING_FIELDS.iter().any(ends_once)
+        };
+        self.is_flooder(&writer)
+            || self.is_at_ceiling() && !self.document(&change.path).is_some_and(helps)
+    }
+
+    fn is_at_ceiling(&self) -> bool {
+        self.bytes > self.total_quota().saturating_mul(CEILING_FACTOR)
+    }
+
+    fn total_quota(&self) -> usize {
+        self.limits.total_bytes.saturating_add(self.limits.reserve_bytes)
+    }
+
+    fn has_member_record(&self, node: &NodeId) -> bool {
+        self.documents.contains_key(&Path::of_member(node))
+    }
+
+    /// Returns whether total usage is far over quota and this node's changes alone exceed the whole
+    /// quota, which an honest node's cannot. Nodes without a member record count as one, because
+    /// anyone can generate keys.
+    fn is_flooder(&self, node: &NodeId) -> bool {
+        let limit = self.total_quota();
+        if self.bytes <= limit.saturating_mul(FLOOD_FACTOR) {
+            return false;
+        }
+        let bytes: usize = match self.has_member_record(node) {
+            true => self.by_node.get(node).copied().unwrap_or(0),
+            false => self
+                .by_node
+                .iter()
+                .filter(|(node, _)| !self.has_member_record(node))
+                .map(|(_, b)| b)
+                .sum(),
+        };
+        bytes > limit
+    }
+
+    /// Returns the current usage and quotas.
+    ///
+    /// If live system records exceed the reserve, the excess reduces the settings quota, but by at
+    /// most half, because records written by a hostile member remain after its removal.
+    pub fn usage(&self) -> QuotaUsage {
+        let (settings, records) = (self.settings.sizes, self.records.sizes);
+        let reserve = self.limits.reserve_bytes;
+        let total = self.limits.total_bytes;
+        let limit = total - records.live.saturating_sub(reserve).min(total / 2);
+        QuotaUsage { settings, records, limit, reserve }
+    }
+
+    /// Returns the quota for live system records: the reserve plus whatever the settings leave
+    /// unused.
+    fn records_limit(&self) -> usize {
+        let left = self.limits.total_bytes.saturating_sub(self.settings.sizes.live);
+        self.limits.reserve_bytes + left
+    }
+
+    /// Checks a local commit against the quota.
+    ///
+    /// Always allows a commit that adds no live bytes, a change that only deletes, and a write to
+    /// an existing system record. A change that resolves a conflict or does not grow its document
+    /// may use the reserve.
+    pub(super) fn check_quota<'c>(
+        &self,
+        changes: impl Iterator<Item = &'c SignedChange> + Clone,
+    ) -> Result<(), WriteError> {
+        let is_refused = |change: &&SignedChange| {
+            self.is_at_ceiling()
+                && !change.set.is_empty()
+                && !change.is_equivocation_evidence()
+                && self.rejects_as_flood(change)
+        };
+        if let Some(change) = changes.clone().find(is_refused) {
+            // Every peer would reject it.
+            let (of, bound) = (change.path.to_string(), self.total_quota() * CEILING_FACTOR);
+            return Err(WriteError::Bound {
+                of,
+                what: "the bytes of all settings and records",
+                size: self.bytes,
+                bound,
+            });
+        }
+        for reserved in [false, true] {
+            let (pool, limit) = match reserved {
+                true => (&self.records, self.records_limit()),
+                false => (&self.settings, self.usage().limit),
+            };
+            let of_kind = || changes.clone().filter(|c| c.path.is_reserved() == reserved);
+            let bytes: usize = of_kind().map(|change| change.size_bytes()).sum();
+            let freed: usize = of_kind().map(|change| self.bytes_freed_by(change)).sum();
+            let live = pool.sizes.live;
+            let after = (live + bytes).saturating_sub(freed);
+            // Other nodes' records do not count against this node's, so it can always invite and
+            // admit.
+            let own_fit = || {
+                let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
+                own.map(SignedChange::size_bytes).sum::<usize>() + bytes <= limit
+            };
+            if after <= limit.max(live) || reserved && own_fit() {
+                continue;
+            }
+            let for_repairs = reserved || after <= limit + self.limits.reserve_bytes;
+            let adds = |change: &&SignedChange| {
+                let takes_away = change.set.is_empty() && change.trial.is_none();
+                !(takes_away
+                    || change.is_equivocation_evidence()
+                    || for_repairs && self.is_repair(change))
+            };
+            if let Some(change) = of_kind().find(adds) {
+                return Err(WriteError::Full(Box::new(QuotaExceeded {
+                    path: change.path.clone(),
+                    more: after - live,
+                    live,
+                    limit,
+                    history: pool.sizes.history,
+                    largest: self.largest_prefixes(reserved),
+                })));
+            }
+        }
+        Ok(())
+    }
+
+    fn bytes_freed_by(&self, change: &SignedChange) -> usize {
+        self.documents.get(&change.path).map_or(0, |document| document.bytes_freed_by(change))
+    }
+
+    /// Returns whether a change to an existing document does not grow it, resolves a conflict, or
+    /// writes a system record.
+    fn is_repair(&self, change: &SignedChange) -> bool {
+        self.documents.get(&change.path).is_some_and(|document| {
+            let size = |change: &Change| document.size_with(change.set.iter(), change.unset.iter());
+            change.path.is_reserved()
+                || document.is_contested(change.set.keys().chain(&change.unset))
+                || size(change) <= document.size()
+        })
+    }
+
+    /// Returns the path prefixes that use the most space. Computed only when a write is rejected.
+    fn largest_prefixes(&self, reserved: bool) -> Vec<PrefixUsage> {
+        let mut holders: BTreeMap<&str, PrefixUsage> = BTreeMap::new();
+        for (path, document) in &self.documents {
+            let live = document.sizes().live;
+            if path.is_reserved() != reserved || live == 0 {
+                continue;
+            }
+            let prefix = path.as_str().split('/').next().unwrap_or_default();
+            let holder = holders.entry(prefix).or_insert_with(|| PrefixUsage {
+                prefix: prefix.to_owned(),
+                documents: 0,
+                live: 0,
+                largest: path.clone(),
+                largest_live: 0,
+            });
+            holder.documents += 1;
+            holder.live += live;
+            if live > holder.largest_live {
+                (holder.largest, holder.largest_live) = (path.clone(), live);
+            }
+        }
+        let mut holders: Vec<_> = holders.into_values().collect();
+        holders.sort_by_key(|holder| std::cmp::Reverse(holder.live));
+        holders.truncate(LISTED_PREFIXES_MAX);
+        holders
+    }
+
+    /// Evicts the oldest history if total usage exceeds the quota.
+    pub(super) fn evict_over_quota(&mut self, commit: &mut Commit) {
+        let QuotaUsage { settings, records, limit, reserve } = self.usage();
+        self.evict_bytes(false, settings.total().saturating_sub(limit), commit);
+        let for_records = reserve.max(records.live);
+        self.evict_bytes(true, records.total().saturating_sub(for_records), commit);
+    }
+
+    /// Evicts all history of the settings regardless of usage, for `peerage settings compact`. One
+    /// call evicts at most [`EVICTIONS_MAX`] changes, so repeat it until nothing is evicted.
+    pub fn compact(&mut self) -> Outputs {
+        let mut outputs = Outputs::default();
+        self.evict_bytes(false, usize::MAX, &mut outputs.commit);
+        outputs
+    }
+
+    /// Evicts the oldest history until `bytes` are freed: first superseded changes, then the
+    /// superseded values of other changes. System records are never abridged, because they serve as
+    /// evidence.
+    fn evict_bytes(&mut self, reserved: bool, bytes: usize, commit: &mut Commit) {
+        if bytes == 0 {
+            return;
+        }
+        let aim = self.pool(reserved).sizes.total().saturating_sub(bytes);
+        for _ in 0..EVICTIONS_MAX {
+            // A change beyond the vector must stay, or it would look new if it arrived again.
+            let pool = if reserved { &self.records } else { &self.settings };
+            let settled = |(_, dot): &&(Hlc, Dot)| is_seen(&self.vector, &self.watermark, dot);
+            let superseded = pool.superseded.iter().find(settled).copied();
+            let idle = || pool.abridgeable.iter().find(settled).copied().filter(|_| !reserved);
+            match superseded.map(|oldest| (oldest, true)).or_else(|| Some((idle()?, false))) {
+                Some((oldest, true)) => self.evict_one(reserved, oldest, commit),
+                Some((oldest, false)) => self.abridge_one(oldest, commit),
+                None => return,
+            }
+            if self.pool(reserved).sizes.total() <= aim {
+                return;
+            }
+        }
+    }
+
+    fn pool(&mut self, reserved: bool) -> &mut Pool {
+        if reserved { &mut self.records } else { &mut self.settings }
+    }
+
+    fn evict_one(&mut self, reserved: bool, oldest: (Hlc, Dot), commit: &mut Commit) {
+        self.pool(reserved).superseded.remove(&oldest);
+        let Some(change) = self.change(&oldest.1).cloned() else { return };
+        let Some(document) = self.documents.get_mut(&change.path) else { return };
+        let before = document.sizes();
+        document.evict(change.stamp(), change.dot);
+        let after = document.sizes();
+        self.record_evictions(reserved, before, after, &[change], commit);
+    }
+
+    /// Drops the superseded values from a settings change, and stores the abridged copy in its
+    /// place.
+    fn abridge_one(&mut self, oldest: (Hlc, Dot), commit: &mut Commit) {
+        self.settings.abridgeable.remove(&oldest);
+        self.sign();
+        let Some(change) = self.change(&oldest.1).cloned() else { return };
+        let Some(document) = self.documents.get_mut(&change.path) else { return };
+        let before = document.sizes();
+        let abridged = document.abridge(change.stamp(), change.dot);
+        let after = document.sizes();
+        self.settings.update_sizes(before, after);
+        commit.ops.extend(abridged.map(StoreOp::Put));
+    }
+
+    /// Queues the deletion of changes that their document has evicted. `before` and `after` are the
+    /// document's sizes.
+    pub(super) fn record_evictions(
+        &mut self,
+        reserved: bool,
+        before: Sizes,
+        after: Sizes,
+        forgotten: &[SignedChange],
+        commit: &mut Commit,
+    ) {
+        let pool = self.pool(reserved);
+        pool.update_sizes(before, after);
+        for change in forgotten {
+            pool.superseded.remove(&(change.at, change.dot));
+        }
+        for change in forgotten {
+            let Dot { writer, seq } = change.dot;
+            let logged = self.log.get(&writer).and_then(|log| log.last_key_value());
+            let head_seq = self.signed_heads.get(&writer).map_or(0, |tally| tally.dot.seq);
+            let is_latest = head_seq < seq && logged.is_some_and(|(last, _)| *last == seq);
+            if is_latest && !self.watermark.has_closed(&writer) {
+                self.sign();
+                let tally = Arc::new(change.signed_head());
+                self.record_signed_head(tally.clone());
+                commit.ops.push(StoreOp::Tally(tally));
+            }
+        }
+        for Dot { writer, seq } in forgotten.iter().map(|change| change.dot) {
+            // Store the vector entry, or the gap in the writer's sequence would look like an unseen
+            // change. A closed writer does not need this.
+            let seen = self.vector.seen(&writer);
+            if self.stored_seen.seen(&writer) < seq && seq <= seen {
+                self.stored_seen.raise(writer, seen);
+                commit.ops.push(StoreOp::Seen(writer, seen));
+            }
+            commit.ops.push(StoreOp::Forget(Dot { writer, seq }));
+        }
+    }
+}

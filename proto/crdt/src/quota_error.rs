@@ -1,0 +1,71 @@
+//! The error for a write that exceeds the quota, with a message that shows what to remove.
+
+use std::fmt;
+
+use super::path::Path;
+use super::sizes::Bytes;
+
+/// A write would exceed the quota. Lists the documents that use the most space.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuotaExceeded {
+    /// The document that was to be written.
+    pub path: Path,
+    /// How many live bytes the write would add.
+    pub more: usize,
+    /// Current live bytes.
+    pub live: usize,
+    /// The quota for live bytes.
+    pub limit: usize,
+    /// Bytes used by history, which is evicted automatically when space is needed.
+    pub history: usize,
+    /// The groups of documents that use the most space, largest first.
+    pub largest: Vec<PrefixUsage>,
+}
+
+/// The space used by all documents whose paths share the first segment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PrefixUsage {
+    /// The first path segment.
+    pub prefix: String,
+    /// The number of documents.
+    pub documents: usize,
+    /// Their total live bytes.
+    pub live: usize,
+    /// The largest document.
+    pub largest: Path,
+    /// The live bytes of the largest document.
+    pub largest_live: usize,
+}
+
+impl fmt::Display for QuotaExceeded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, more, live, limit, history, largest } = self;
+        let what = if path.is_reserved() { "the cluster's system records" } else { "the settings" };
+        let (live, limit, more) = (Bytes(*live), Bytes(*limit), Bytes(*more));
+        write!(f, "{what} are full: {live} of {limit} live, and this would be {more} more")?;
+        for (index, holder) in largest.iter().enumerate() {
+            f.write_str(if index == 0 { ". Most of it: " } else { "; " })?;
+            write!(f, "{holder}")?;
+        }
+        match history {
+            0 => Ok(()),
+            history => {
+                write!(f, ". History takes {}, and is evicted automatically", Bytes(*history))
+            }
+        }
+    }
+}
+
+impl fmt::Display for PrefixUsage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { prefix, documents, live, largest, largest_live } = self;
+        let (live, largest_live) = (Bytes(*live), Bytes(*largest_live));
+        match documents {
+            1 => write!(f, "{largest} {live}"),
+            _ => write!(
+                f,
+                "{prefix} {live} in {documents} documents, of which {largest} {largest_live}"
+            ),
+        }
+    }
+}

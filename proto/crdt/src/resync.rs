@@ -1,0 +1,131 @@
+//! Resync: a node adopts a member's full snapshot, and adds the changes that only it has.
+//!
+//! A node resyncs if it lacks changes below the GC watermark ([`super::floor`]), because its disk
+//! was rolled back or damaged, or because it was admitted by a member that did not have them yet.
+//! Merging change by change would resurrect garbage-collected data, which newer changes no longer
+//! reference. So the node loads the member's changes and its own together, as if from one disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use peerage_types::time::Now;
+
+use super::change::{SignedChange, SignedHead};
+use super::document::Document;
+use super::gc_watermark::GcWatermark;
+use super::path::Path;
+use super::vector::{Dot, VersionVector};
+use super::{Commit, Replica, StoreOp};
+
+/// A snapshot of a replica's durable state.
+#[derive(Debug, Clone, Default)]
+pub struct ReplicaSnapshot {
+    /// The changes.
+    pub changes: Vec<SignedChange>,
+    /// The version vector, excluding closed writers.
+    pub vector: VersionVector,
+    /// Signed heads of the writers whose latest change was evicted.
+    pub tallies: Vec<SignedHead>,
+    /// The GC watermark.
+    pub floor: GcWatermark,
+}
+
+impl ReplicaSnapshot {
+    /// Returns whether every omitted value is superseded by another change in the snapshot.
+    /// Adopting an incomplete snapshot would lose live values.
+    pub fn is_complete(&self) -> bool {
+        let is_abridged = |change: &&SignedChange| change.omitted_fields().next().is_some();
+        let abridged: Vec<&SignedChange> = self.changes.iter().filter(is_abridged).collect();
+        let mut documents: BTreeMap<&Path, Document> =
+            abridged.iter().map(|change| (&change.path, Document::default())).collect();
+        for change in &self.changes {
+            if let Some(document) = documents.get_mut(&change.path) {
+                document.merge(change.clone(), &|_| u64::MAX);
+            }
+        }
+        // System records serve as evidence, so they must never be abridged.
+        let can_go = |change: &SignedChange| {
+            !change.path.is_reserved() && documents[&change.path].accepts_abridged(change)
+        };
+        abridged.into_iter().all(can_go)
+    }
+}
+
+/// The result of a resync: the new replica, and the commit that brings the disk to its state.
+#[derive(Debug)]
+pub struct Resync {
+    /// The replica, as it would be loaded from disk after the commit.
+    pub replica: Replica,
+    /// The operations to store atomically.
+    pub commit: Commit,
+    /// The changes that are new on this node, for watchers.
+    pub news: Vec<SignedChange>,
+}
+
+impl Replica {
+    /// Returns a snapshot of this replica's durable state.
+    pub fn snapshot(&self) -> ReplicaSnapshot {
+        ReplicaSnapshot {
+            changes: self.changes().cloned().collect(),
+            vector: self.durable.clone(),
+            tallies: self.signed_heads.values().map(|tally| SignedHead::clone(tally)).collect(),
+            floor: (*self.stored_watermark).clone(),
+        }
+    }
+
+    /// Builds the replica that results from adopting a member's snapshot, which must be
+    /// [complete](Holdings::is_whole). All local changes must be durable.
+    #[must_use]
+    pub fn resync_from(&self, theirs: ReplicaSnapshot, now: Now) -> Resync {
+        debug_assert!(self.undurable.is_empty(), "a resync requires all changes to be durable");
+        let ReplicaSnapshot { changes, mut vector, mut tallies, floor } = theirs;
+        tallies.retain(|tally| tally.is_signed(self.datacenter));
+        tallies.extend(self.signed_heads.values().map(|tally| SignedHead::clone(tally)));
+        let changes = changes.into_iter().filter(|change| change.datacenter == self.datacenter);
+        let mut all: BTreeMap<Dot, SignedChange> = changes.map(|c| (c.dot, c)).collect();
+        let is_closed = |dot: &Dot| floor.has_closed(&dot.writer);
+        for change in self.changes() {
+            let is_known = all.contains_key(&change.dot) || vector.covers(&change.dot);
+            if !is_known && !is_closed(&change.dot) {
+                all.insert(change.dot, change.clone());
+            }
+        }
+        for (writer, seq) in self.durable.iter().filter(|(writer, _)| !floor.has_closed(writer)) {
+            vector.raise(*writer, *seq);
+        }
+        let (datacenter, key, limits) = (self.datacenter, self.key.clone(), self.limits.clone());
+        let all = all.into_values();
+        let mut replica = Self::load(datacenter, key, limits, all, vector, floor, now);
+        replica = replica.with_signed_heads(tallies);
+        let mut clock = self.clock.clone();
+        for change in replica.changes() {
+            clock.observe(change.at, now);
+        }
+        replica.clock = clock;
+        replica.writer = self.writer.filter(|writer| !replica.watermark.has_closed(writer));
+        let mut forgotten = Commit::default();
+        replica.evict_over_quota(&mut forgotten);
+        replica.committed(&forgotten);
+        let commit = Commit { ops: self.store_ops_to(&replica), advances: Vec::new() };
+        let is_new = |change: &&SignedChange| {
+            self.change(&change.dot).is_none() && !replica.held.contains(&change.dot)
+        };
+        let mut news: Vec<SignedChange> = replica.changes().filter(is_new).cloned().collect();
+        news.extend(replica.resume_from(self, &BTreeSet::new()));
+        Resync { replica, commit, news }
+    }
+
+    /// Returns the storage operations that turn this replica's disk into that of `next`.
+    fn store_ops_to(&self, next: &Self) -> Vec<StoreOp> {
+        let gone = self.changes().filter(|change| next.change(&change.dot).is_none());
+        let gone = gone.map(|change| StoreOp::Forget(change.dot));
+        let is_kept = |change: &SignedChange| {
+            self.change(&change.dot).is_some_and(|own| own.bytes() == change.bytes())
+        };
+        let new = next.changes().filter(|change| !is_kept(change)).cloned().map(StoreOp::Put);
+        let seen = next.vector.iter().map(|(writer, seq)| StoreOp::Seen(*writer, *seq));
+        let tallies = next.signed_heads.values().map(|tally| StoreOp::Tally(tally.clone()));
+        let floor = StoreOp::Floor(Arc::clone(&next.watermark));
+        gone.chain(new).chain(seen).chain(tallies).chain([floor]).collect()
+    }
+}

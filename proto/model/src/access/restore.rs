@@ -1,0 +1,161 @@
+//! Restores the RBAC configuration of a backup into a new cluster.
+//!
+//! Users, groups, roles and grants keep their IDs. A disabled default grant stays disabled, or
+//! users would regain rights. Group memberships and rights with unresolved conflicts are skipped
+//! and reported.
+
+use std::collections::BTreeSet;
+
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Edit, Path};
+use peerage_types::id::{GroupId, NodeId};
+
+use super::access_map::{Access, CustomRole};
+use super::account::{Account, AccountUpdate, Group, Groups};
+use super::grant::{Grant, Grantee};
+use super::names::Name;
+use super::record::{AuditStamp, Subject};
+use super::role::RoleRef;
+use super::totp::TotpState;
+
+/// The edits that restore the RBAC configuration in the new cluster.
+#[derive(Debug, Default)]
+pub struct AccessRestorePlan {
+    /// The edits, one per record.
+    pub edits: Vec<(Path, Edit)>,
+    /// Descriptions of what was skipped.
+    pub left_out: Vec<String>,
+}
+
+impl Access {
+    /// Plans the restore of these users, groups, roles and grants. `roster` is the old cluster's,
+    /// and `takes_place` maps an old node to its replacement.
+    pub fn plan_restore(
+        &self,
+        roster: &Roster,
+        takes_place: impl Fn(&NodeId) -> Option<NodeId>,
+        touch: &AuditStamp,
+    ) -> AccessRestorePlan {
+        let mut plan = AccessRestorePlan::default();
+        // In a name conflict, write the current holder first so that it keeps the name.
+        let is_later = |name: &Name| name.shown != name.given;
+        let mut groups: Vec<&Group> = self.groups().collect();
+        groups.sort_by_key(|group| is_later(&group.name));
+        let there: BTreeSet<GroupId> = groups.iter().map(|group| group.id).collect();
+        for group in groups {
+            let update = AccountUpdate {
+                name: Some(group.name.given.clone()),
+                comment: group.comment.clone(),
+                enters: plan.restorable_groups(
+                    &group.groups,
+                    &there,
+                    &format!("the group {}", group.name.shown),
+                ),
+                ..AccountUpdate::default()
+            };
+            plan.edits.push((Subject::Group(group.id).path(), update.create_edit(touch)));
+        }
+        let mut accounts: Vec<&Account> = self.accounts().collect();
+        accounts.sort_by_key(|account| is_later(&account.name));
+        for account in accounts {
+            let update = AccountUpdate {
+                name: Some(account.name.given.clone()),
+                comment: account.comment.clone(),
+                mail: account.mail.clone(),
+                expires_ms: account.expires_ms.map(Some),
+                enabled: Some(!account.disabled),
+                password: account.password.clone(),
+                generation: Some(account.generation.clone()),
+                enters: plan.restorable_groups(
+                    &account.groups,
+                    &there,
+                    &format!("the user {}", account.name.shown),
+                ),
+                quits: Vec::new(),
+            };
+            let mut edit = update.create_edit(touch);
+            let codes = account.codes.as_ref().map(TotpState::restore_edit);
+            edit.set.extend(codes.into_iter().flat_map(|codes| codes.set));
+            plan.edits.push((Subject::User(account.id).path(), edit));
+        }
+        let mut roles: Vec<&CustomRole> = self.custom_roles().collect();
+        roles.sort_by_key(|role| is_later(&role.name));
+        for role in roles {
+            if role.sure != role.maybe {
+                let name = &role.name.shown;
+                plan.left_out.push(format!("privileges of the role {name} that are in conflict"));
+            }
+            let (name, comment) = (Some(&*role.name.given), role.comment.as_deref());
+            let edit = CustomRole::update_edit(None, name, comment, Some(role.sure));
+            plan.edits.push((Subject::Role(role.id).path(), touch.stamp_creation(edit)));
+        }
+        for grant in self.all_grants() {
+            match self.restore_grant_edit(grant, &takes_place, touch) {
+                Some(edit) => {
+                    let id = grant.id.expect("only the defaults have none");
+                    plan.edits.push((Subject::Grant(id).path(), edit));
+                }
+                None if grant.ended => {}
+                None => {
+                    let to = self.name_of_grantee(&grant.to, |id| roster.name_of(id));
+                    let role = self.name_of_role(&grant.role);
+                    let place = self.format_resource_path(&grant.place, roster);
+                    let what = if grant.forbid { "forbid" } else { "grant" };
+                    plan.left_out.push(format!("the {what} of {role} to {to} on {place}"));
+                }
+            }
+        }
+        plan
+    }
+
+    /// Returns the edit that recreates a grant, or `None` if it was revoked or refers to something
+    /// that is not restored.
+    fn restore_grant_edit(
+        &self,
+        grant: &Grant,
+        takes_place: &impl Fn(&NodeId) -> Option<NodeId>,
+        touch: &AuditStamp,
+    ) -> Option<Edit> {
+        let to = match grant.to {
+            Grantee::User(id) => Grantee::User(self.account(&id)?.id),
+            Grantee::Group(id) => Grantee::Group(self.groups().find(|group| group.id == id)?.id),
+            Grantee::Token(_) => return None,
+            Grantee::Local(rank, None) => Grantee::Local(rank, None),
+            Grantee::Local(rank, Some(node)) => Grantee::Local(rank, Some(takes_place(&node)?)),
+        };
+        // Any grant on / to a host's local users, even a revoked one, disables their default.
+        let is_whole = !grant.forbid && grant.place.is_root();
+        let ends_default = is_whole && matches!(to, Grantee::Local(..));
+        if grant.ended && !ends_default {
+            return None;
+        }
+        // The role of a revoked grant may have been removed.
+        if let (RoleRef::Own(id), false) = (grant.role, grant.ended) {
+            self.custom_roles().find(|role| role.id == id)?;
+        }
+        let place = match grant.place.node() {
+            Some(node) => grant.place.on_node(takes_place(&node)?),
+            None => grant.place.clone(),
+        };
+        let mut edit = Grant { to, place, ..grant.clone() }.create_edit(touch);
+        if grant.ended {
+            edit.set.extend(Grant::revoke_edit(touch).set);
+        }
+        Some(edit)
+    }
+}
+
+impl AccessRestorePlan {
+    /// Returns the undisputed group memberships whose groups are restored too.
+    fn restorable_groups(
+        &mut self,
+        groups: &Groups,
+        there: &BTreeSet<GroupId>,
+        what: &str,
+    ) -> Vec<GroupId> {
+        if groups.sure != groups.maybe {
+            self.left_out.push(format!("groups of {what} that are in conflict"));
+        }
+        groups.sure.intersection(there).copied().collect()
+    }
+}

@@ -1,0 +1,222 @@
+//! Collects the reports of this node's engines into one inventory.
+//!
+//! If an engine stops responding, its last list is kept with the time at which it was last
+//! confirmed, so that guests do not vanish during an outage.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use peerage_types::codec;
+use serde::{Deserialize, Serialize};
+
+use super::engine::{Engine, Health, Source, SourceStatus};
+use super::guest::{Guest, GuestKey, State};
+use super::inventory::{GUESTS_MAX, Inventory, SOURCES_MAX};
+
+/// Maximum number of systemd-managed containers remembered per source.
+const UNITS_MAX: usize = 500;
+
+/// Maximum encoded size of an inventory's guests, in bytes. Together with their load samples they
+/// fit in one frame.
+const GUESTS_BYTES_MAX: usize = 1024 * 1024;
+
+const TOO_MANY: &str =
+    "this node has more guests than it can list, and some of this engine are left out";
+
+/// A report from the task that watches one engine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Report {
+    /// The engine's complete guest list.
+    Listed {
+        /// The guests.
+        guests: Vec<Guest>,
+        /// Whether listing was slow.
+        is_slow: bool,
+    },
+    /// The last report is still valid.
+    Unchanged,
+    /// The engine returned no list.
+    Trouble {
+        /// The engine's health.
+        health: Health,
+        /// What is wrong, and what to do.
+        why: String,
+    },
+}
+
+/// A guest's addresses as observed by the host, for engines that report none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Network {
+    /// Its IP addresses.
+    pub addresses: Vec<IpAddr>,
+    /// Its MAC addresses.
+    pub macs: Vec<String>,
+}
+
+/// Collects the guests of this node.
+#[derive(Debug, Default)]
+pub struct GuestCollector {
+    sources: BTreeMap<Source, SourceState>,
+    /// The containers run by systemd units, as they are shown while the unit is stopped. Most such
+    /// units remove their container on stop, so it could not be started again without this entry.
+    units: BTreeMap<GuestKey, Guest>,
+    /// The guests from before the agent started, each with the time at which it was last confirmed.
+    /// Used for an engine that fails from the start.
+    earlier: Vec<(Guest, u64)>,
+}
+
+#[derive(Debug)]
+struct SourceState {
+    status: SourceStatus,
+    guests: Vec<Guest>,
+    /// When `guests` was last confirmed.
+    confirmed_ms: Option<u64>,
+}
+
+impl GuestCollector {
+    /// Creates a collector from a previous run's [`units`](Self::units) and
+    /// [`last_known`](Inventory::last_known) guests.
+    pub fn new(units: Vec<Guest>, earlier: Vec<(Guest, u64)>) -> Self {
+        let units = units.into_iter().map(|guest| (guest.full_key(), guest)).collect();
+        Self { sources: BTreeMap::new(), units, earlier }
+    }
+
+    /// Applies a source's report. Returns whether the inventory may have changed.
+    pub fn apply_report(&mut self, source: Source, report: Report, now_ms: u64) -> bool {
+        let status =
+            |health, why| SourceStatus { source, health, why, known_ms: None, running: None };
+        if self.sources.len() >= SOURCES_MAX && !self.sources.contains_key(&source) {
+            return false;
+        }
+        let earlier = self
+            .earlier
+            .extract_if(.., |(guest, _)| report != Report::Unchanged && guest.source() == source);
+        let (earlier, times): (Vec<Guest>, Vec<u64>) = earlier.unzip();
+        match report {
+            Report::Listed { mut guests, is_slow } => {
+                let status = match is_slow {
+                    true => status(Health::Slow, "its list takes long".to_owned()),
+                    false => status(Health::Ok, String::new()),
+                };
+                // Keep one extra, so that the overflow is detected later.
+                guests.truncate(GUESTS_MAX + 1);
+                let own =
+                    |guest| Guest { engine: source.engine, user: source.user, ..guest }.bounded();
+                let guests: Vec<Guest> = guests.into_iter().map(own).collect();
+                self.remember_units(source, &guests);
+                self.sources
+                    .insert(source, SourceState { status, guests, confirmed_ms: Some(now_ms) });
+            }
+            Report::Unchanged => {
+                let is_true = |known: &&mut SourceState| known.status.known_ms.is_none();
+                if let Some(known) = self.sources.get_mut(&source).filter(is_true) {
+                    known.confirmed_ms = known.confirmed_ms.map(|_| now_ms);
+                }
+                return false;
+            }
+            Report::Trouble { health, why } => {
+                let before = self.sources.remove(&source);
+
+                let (guests, true_ms) = before
+                    .map_or((earlier, times.first().copied()), |it| (it.guests, it.confirmed_ms));
+                let status = SourceStatus { known_ms: true_ms, ..status(health, why) };
+                self.sources.insert(source, SourceState { status, guests, confirmed_ms: true_ms });
+            }
+        }
+        true
+    }
+
+    /// Records the number of running guests of each source that cannot be queried.
+    pub fn count_unqueryable(&mut self, running: impl Fn(Source) -> Option<u32>) {
+        for SourceState { status, .. } in self.sources.values_mut() {
+            status.running = running(status.source).filter(|_| status.health.is_unqueryable());
+        }
+    }
+
+    /// Removes an engine that is no longer installed, or whose user has logged out.
+    pub fn remove_source(&mut self, source: Source) {
+        self.sources.remove(&source);
+    }
+
+    /// Returns the containers run by systemd units.
+    pub fn units(&self) -> impl Iterator<Item = &Guest> {
+        self.units.values()
+    }
+
+    /// Removes the container of a unit that no longer exists.
+    pub fn remove_unit(&mut self, key: &GuestKey) {
+        self.units.remove(key);
+    }
+
+    /// Builds the inventory, without the host's own MAC addresses and machine ID.
+    pub fn inventory(&self, networks: &BTreeMap<GuestKey, Network>) -> Inventory {
+        let listed = self.sources.values().flat_map(|known| &known.guests);
+        let (bare, others): (Vec<&Guest>, Vec<&Guest>) =
+            listed.partition(|guest| guest.engine == Engine::Qemu);
+        let claimed: BTreeSet<u64> = others.iter().filter_map(|guest| guest.machine).collect();
+        let bare = bare.into_iter().filter(|it| it.machine.is_none_or(|it| !claimed.contains(&it)));
+        let keys: BTreeSet<_> = others.iter().map(|guest| (guest.engine, guest.key())).collect();
+        let is_missing = |guest: &&Guest| {
+            let has_listed =
+                self.sources.get(&guest.source()).is_some_and(|it| it.confirmed_ms.is_some());
+            has_listed && !keys.contains(&(guest.engine, guest.key()))
+        };
+        let with_network = |guest: &Guest| {
+            let mut guest = guest.clone();
+            let seen = networks.get(&guest.full_key()).filter(|_| !guest.state.is_off());
+            if let Some(Network { addresses, macs }) = seen.cloned() {
+                guest.addresses.extend(addresses);
+                guest.macs.extend(macs);
+            }
+            guest
+        };
+        // Any user can create rootless containers and start QEMU, so these are dropped first.
+        let mut all: Vec<&Guest> =
+            others.iter().copied().chain(self.units().filter(is_missing)).collect();
+        all.sort_by_key(|guest| guest.user.is_some());
+        let (mut guests, mut bytes, mut cut) = (Vec::new(), 0, BTreeSet::new());
+        for guest in all.into_iter().chain(bare).map(with_network) {
+            bytes += codec::encode(&guest).len();
+            if guests.len() < GUESTS_MAX && bytes <= GUESTS_BYTES_MAX {
+                guests.push(guest);
+            } else {
+                cut.insert(guest.source());
+            }
+        }
+        let status = |SourceState { status, .. }: &SourceState| match cut.contains(&status.source) {
+            true => {
+                SourceStatus { health: Health::Failed, why: TOO_MANY.to_owned(), ..status.clone() }
+            }
+            false => status.clone(),
+        };
+        Inventory {
+            guests,
+            sources: self.sources.values().map(status).collect(),
+            ..Inventory::default()
+        }
+        .bounded()
+    }
+
+    fn remember_units(&mut self, source: Source, guests: &[Guest]) {
+        let units: BTreeSet<&str> = guests.iter().filter_map(Guest::unit).collect();
+        let keys: BTreeSet<&str> = guests.iter().map(Guest::key).collect();
+        self.units.retain(|_, old| {
+            let is_listed =
+                keys.contains(old.key()) || old.unit().is_some_and(|it| units.contains(it));
+            old.source() != source || !is_listed
+        });
+        let capacity =
+            UNITS_MAX.saturating_sub(self.units().filter(|it| it.source() == source).count());
+        for guest in guests.iter().filter(|guest| guest.unit().is_some()).take(capacity) {
+            let Guest { engine, name, kind, .. } = guest;
+            let stopped = Guest {
+                user: guest.user,
+                image: guest.image.clone(),
+                manager: guest.manager.clone(),
+                ..Guest::new(*engine, name, name, *kind, State::Stopped, "removed by its unit")
+            };
+            self.units.insert(guest.full_key(), stopped);
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! User-assigned labels on nodes and guests (tags and maintenance state), as a view of the replica.
+//!
+//! `@tags/NODE` and `@tags/NODE/GUEST` have one field per tag, so tags added on both sides of a
+//! partition survive the merge. `@maintenance/NODE` has the field `state`, and one field for each
+//! guest that a drain has stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::{Document, Edit, Field, Path, Replica};
+use peerage_types::id::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::engine::Engine;
+use super::guest::{GuestKey, hash, sanitize};
+use crate::settings::is_tag;
+
+/// Maximum number of tags on a node or guest.
+pub const TAGS_MAX: usize = 32;
+
+const TAGS: &str = "@tags/";
+const MAINTENANCE: &str = "@maintenance/";
+const STATE: &str = "state";
+
+/// Maximum length of a tag, in bytes.
+const TAG_BYTES_MAX: usize = 64;
+
+/// Maximum length of a maintenance reason, in bytes.
+const REASON_BYTES_MAX: usize = 200;
+
+/// The tags and maintenance states of all nodes and guests in the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Labels {
+    /// Keyed by node, then by the hash of the guest's key (`None` for the node itself).
+    tags: BTreeMap<NodeId, BTreeMap<Option<u64>, Vec<String>>>,
+    maintenances: BTreeMap<NodeId, (Maintenance, Vec<DrainedGuest>)>,
+}
+
+/// The maintenance state of a node. Alerts about the node are suppressed while it is in
+/// maintenance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Maintenance {
+    /// Progress of stopping or restarting the node's guests.
+    pub phase: Phase,
+    /// Start time, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The user who started the maintenance.
+    pub by: String,
+    /// The reason that the user gave; may be empty.
+    #[serde(default)]
+    pub reason: String,
+}
+
+/// The phase of a node's maintenance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// The node is marked as in maintenance, without a drain.
+    Marked,
+    /// The node's guests are being stopped.
+    Draining,
+    /// The drain has finished stopping guests.
+    Drained,
+    /// The node's guests are being started again.
+    Resuming,
+    /// A drain or resume failed or was interrupted. Either can be retried.
+    #[serde(other)]
+    Incomplete,
+}
+
+impl Phase {
+    /// Returns the serialized name of the phase.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Marked => "marked",
+            Self::Draining => "draining",
+            Self::Drained => "drained",
+            Self::Resuming => "resuming",
+            Self::Incomplete => "incomplete",
+        }
+    }
+}
+
+/// A guest that a drain has stopped, or was about to stop.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainedGuest {
+    /// The guest's position in the shutdown order.
+    pub turn: u32,
+    /// The guest's key.
+    pub guest: GuestKey,
+    /// The guest's name.
+    pub name: String,
+    /// The user whose rootless engine runs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<u32>,
+}
+
+impl Labels {
+    /// Returns whether the view depends on the document at `path`.
+    pub fn reads(path: &Path) -> bool {
+        path.begins_with(TAGS) || path.begins_with(MAINTENANCE)
+    }
+
+    /// Builds the view from the replica.
+    pub fn of(replica: &Replica) -> Self {
+        let all = replica.documents(TAGS).chain(replica.documents(MAINTENANCE));
+        Self::default().after(replica, all.map(|(path, _)| path))
+    }
+
+    /// Returns a copy of the view, updated for the documents at the `changed` paths.
+    #[must_use]
+    pub fn after<'p>(&self, replica: &Replica, changed: impl Iterator<Item = &'p Path>) -> Self {
+        let mut marks = self.clone();
+        for path in changed {
+            marks.read(path, replica.document(path).filter(|document| document.exists()));
+        }
+        marks
+    }
+
+    /// Returns the tags of a node.
+    pub fn tags_of_node(&self, node: &NodeId) -> &[String] {
+        self.tags.get(node).and_then(|all| all.get(&None)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the tags assigned to a guest in peerage. Its engine may report more.
+    pub fn tags_of_guest(&self, node: &NodeId, engine: Engine, key: &str) -> &[String] {
+        let tags = self.tags.get(node).and_then(|all| all.get(&Some(guest_hash(engine, key))));
+        tags.map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the maintenance state of a node, if it is in maintenance.
+    pub fn maintenance(&self, node: &NodeId) -> Option<&Maintenance> {
+        self.maintenances.get(node).map(|(maintenance, _)| maintenance)
+    }
+
+    /// Returns the guests to start when the node resumes, in the order in which they were stopped.
+    pub fn stopped(&self, node: &NodeId) -> &[DrainedGuest] {
+        self.maintenances.get(node).map_or(&[], |(_, stopped)| stopped)
+    }
+
+    /// Returns the edit that adds and removes tags on a node or one of its guests, or `None` if
+    /// nothing would change.
+    ///
+    /// # Errors
+    /// A tag is malformed, or there would be more than [`TAGS_MAX`].
+    pub fn tag_edit(
+        &self,
+        node: &NodeId,
+        guest: Option<&GuestKey>,
+        (add, remove): (&[String], &[String]),
+    ) -> Result<Option<(Path, Edit)>, String> {
+        let (path, has) = match guest {
+            Some(GuestKey { engine, key }) => {
+                let path = format!("{TAGS}{node}/{:016x}", guest_hash(*engine, key));
+                (path, self.tags_of_guest(node, *engine, key))
+            }
+            None => (format!("{TAGS}{node}"), self.tags_of_node(node)),
+        };
+        let mut edit = Edit::default();
+        for tag in add.iter().chain(remove) {
+            let field =
+                Field::named(tag).ok().filter(|_| is_well_formed(tag)).ok_or_else(|| {
+                    format!(
+                        "\"{tag:.80}\" is not a valid tag: use at most {TAG_BYTES_MAX} lowercase \
+                     letters, digits and _ - + ."
+                    )
+                })?;
+            match (has.contains(tag), remove.contains(tag)) {
+                (false, false) => drop(edit.set.insert(field, json!(true))),
+                (true, true) => drop(edit.unset.insert(field)),
+                _ => {}
+            }
+        }
+        if has.len() + edit.set.len() - edit.unset.len() > TAGS_MAX {
+            return Err(format!("a node or a guest has at most {TAGS_MAX} tags"));
+        }
+        Ok((edit != Edit::default()).then(|| (record_path(&path), edit)))
+    }
+
+    fn read(&mut self, path: &Path, document: Option<&Document>) -> Option<()> {
+        if let Some(node) = path.as_str().strip_prefix(MAINTENANCE) {
+            let node = node.parse().ok().filter(|node| *path == Maintenance::path(node))?;
+            self.maintenances.remove(&node);
+            self.maintenances.insert(node, Maintenance::read(document?)?);
+            return Some(());
+        }
+        let rest = path.as_str().strip_prefix(TAGS)?;
+        let (node, guest) =
+            rest.split_once('/').map_or((rest, None), |(node, it)| (node, Some(it)));
+        let node = node.parse().ok().filter(|id: &NodeId| id.to_string() == node)?;
+        let guest = match guest {
+            Some(text) => {
+                Some(u64::from_str_radix(text, 16).ok().filter(|it| format!("{it:016x}") == text)?)
+            }
+            None => None,
+        };
+        let fields = document.into_iter().flat_map(Document::fields);
+        let tags = fields.map(|(field, ..)| field.as_str()).filter(|tag| is_well_formed(tag));
+        let tags: Vec<String> = tags.take(2 * TAGS_MAX).map(str::to_owned).collect();
+        let all = self.tags.entry(node).or_default();
+        if tags.is_empty() {
+            all.remove(&guest)
+        } else {
+            all.insert(guest, tags)
+        };
+        if all.is_empty() {
+            self.tags.remove(&node);
+        }
+        Some(())
+    }
+}
+
+impl Maintenance {
+    /// Returns the maintenance state after a transition to `phase`. An ongoing maintenance keeps
+    /// its start time and user, and also its reason if `reason` is empty.
+    pub fn in_phase(
+        before: Option<Self>,
+        phase: Phase,
+        (by, reason): (&str, &str),
+        now_ms: u64,
+    ) -> Self {
+        let begun = before.unwrap_or(Self {
+            phase,
+            since_ms: now_ms,
+            by: by.to_owned(),
+            reason: String::new(),
+        });
+        Self {
+            phase,
+            reason: if reason.is_empty() { begun.reason } else { reason.to_owned() },
+            ..begun
+        }
+    }
+
+    /// Returns the edit that stores this maintenance state for `node`.
+    pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
+        let mut kept = self.clone();
+        sanitize(&mut kept.reason, REASON_BYTES_MAX);
+        (Self::path(node), set_field_edit(STATE, json!(kept)))
+    }
+
+    /// Returns the edit that ends the maintenance of `node`.
+    pub fn end(node: &NodeId) -> (Path, Edit) {
+        (Self::path(node), Edit { remove: true, ..Edit::default() })
+    }
+
+    fn path(node: &NodeId) -> Path {
+        record_path(&format!("{MAINTENANCE}{node}"))
+    }
+
+    fn read(document: &Document) -> Option<(Self, Vec<DrainedGuest>)> {
+        let mut maintenance = Self::deserialize(document.value(STATE)?).ok()?;
+        sanitize(&mut maintenance.reason, REASON_BYTES_MAX);
+        sanitize(&mut maintenance.by, REASON_BYTES_MAX);
+        let stopped =
+            document.fields().filter_map(|(_, value, _)| DrainedGuest::deserialize(value).ok());
+        let mut stopped: Vec<DrainedGuest> = stopped.collect();
+        stopped.sort_by_key(|one| one.turn);
+        Some((maintenance, stopped))
+    }
+}
+
+impl DrainedGuest {
+    /// Returns the edit that records this guest as stopped. It is written before the guest is
+    /// stopped, so that a crash cannot lose the record.
+    pub fn edit(&self, node: &NodeId) -> (Path, Edit) {
+        (Maintenance::path(node), set_field_edit(&self.field(), json!(self)))
+    }
+
+    /// Returns the edit that removes the record once the guest is running again.
+    pub fn end(&self, node: &NodeId) -> (Path, Edit) {
+        let unset = Field::named(&self.field()).into_iter().collect();
+        (Maintenance::path(node), Edit { unset, ..Edit::default() })
+    }
+
+    fn field(&self) -> String {
+        format!("guest-{:016x}", guest_hash(self.guest.engine, &self.guest.key))
+    }
+}
+
+/// Rules that reserve tags for administrators: `registered-tags` and `user-tag-access` in the
+/// `options` document.
+#[derive(Debug)]
+pub struct TagRules {
+    registered: BTreeSet<String>,
+    /// The tags that non-administrators may add and remove; `None` allows all.
+    allowed: Option<BTreeSet<String>>,
+}
+
+impl TagRules {
+    /// Reads the rules from the current settings.
+    pub fn of(replica: &Replica, marks: &Labels) -> Self {
+        let options = replica.document(&record_path("options"));
+        let field = |name| options.and_then(|it| it.value(name)).cloned().unwrap_or_default();
+        let list = |value: &Value| BTreeSet::<String>::deserialize(value).unwrap_or_default();
+        let access = field("user-tag-access");
+        let (mut listed, existing) =
+            (list(&access["user-allow-list"]), marks.tags.values().flat_map(BTreeMap::values));
+        let allowed = match access["user-allow"].as_str() {
+            Some("none") => Some(BTreeSet::new()),
+            Some("list") => Some(listed),
+            Some("existing") => {
+                listed.extend(existing.flatten().cloned());
+                Some(listed)
+            }
+            _ => None,
+        };
+        Self { registered: list(&field("registered-tags")), allowed }
+    }
+
+    /// Returns whether only an administrator may add or remove this tag.
+    pub fn is_reserved(&self, tag: &str) -> bool {
+        self.registered.contains(tag) || self.allowed.as_ref().is_some_and(|all| !all.contains(tag))
+    }
+}
+
+fn is_well_formed(tag: &str) -> bool {
+    tag.len() <= TAG_BYTES_MAX && is_tag(tag)
+}
+
+/// Hashes a guest key, which may be long or contain characters that are invalid in a path.
+fn guest_hash(engine: Engine, key: &str) -> u64 {
+    hash(format!("{engine}:{key}").as_bytes())
+}
+
+fn record_path(path: &str) -> Path {
+    path.parse().expect("ids and hashes in hex are well-formed parts of a path")
+}
+
+fn set_field_edit(field: &str, value: Value) -> Edit {
+    Edit {
+        set: Field::named(field).map(|field| (field, value)).into_iter().collect(),
+        ..Edit::default()
+    }
+}

@@ -1,0 +1,217 @@
+//! Replica placement for guest inventories, so that a node's inventory stays available while the
+//! node is down.
+//!
+//! For each node, all nodes rank the live members identically (rendezvous hashing: Thaler and
+//! Ravishankar, 1998). A node replicates its inventory to the first [`REPLICA_COUNT`] members. While it
+//! is down, each replica holder does so on its behalf. A failed holder is therefore replaced, and
+//! an inventory is lost only if all its holders fail at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use peerage_swim::overlay::ACTIVE_VIEW_MAX;
+use peerage_types::backoff::Backoff;
+use peerage_types::id::NodeId;
+use peerage_types::token_bucket::{RateLimit, TokenBucket};
+use rand::{Rng, RngExt};
+
+/// Number of members that hold a replica of each inventory.
+pub const REPLICA_COUNT: usize = 3;
+
+/// Number of members queried for the inventory of a dead node. Exceeds the replica count because
+/// nodes may disagree on which members are alive.
+pub const QUERY_FANOUT: usize = 5;
+
+/// Rate limit for sending one inventory to one holder: once per 30 s, with a small burst.
+const SEND_RATE_LIMIT: RateLimit = RateLimit { per_second: 1.0 / 30.0, burst: 4.0 };
+
+/// Interval between checks that a holder still has an inventory.
+const RENEW_EVERY: Duration = Duration::from_secs(300);
+
+/// Backoff after a holder fails to accept an offer.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(2), RENEW_EVERY);
+
+/// Range of the random delay before the first offers in a large cluster.
+const FIRST_WAIT: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(40);
+
+/// Returns the delay between startup and the first offer, given the number of other members.
+///
+/// After a power failure, members come up one by one, and each holder chosen too early costs a
+/// handshake. With up to [`ACTIVE_VIEW_MAX`] members that cost is small, even on a node that keeps fewer
+/// connections.
+pub fn first_wait(others: usize, rng: &mut impl Rng) -> Duration {
+    if others > ACTIVE_VIEW_MAX { rng.random_range(FIRST_WAIT) } else { Duration::ZERO }
+}
+
+/// Returns the `count` highest-ranked members of `alive` for the node `of`, excluding that node.
+pub fn replica_holders(
+    of: NodeId,
+    alive: impl IntoIterator<Item = NodeId>,
+    count: usize,
+) -> Vec<NodeId> {
+    let ranked = alive.into_iter().filter(|node| *node != of).map(|node| (weight(of, node), node));
+    let mut ranked: Vec<(u64, NodeId)> = ranked.collect();
+    if ranked.len() > count {
+        ranked.select_nth_unstable(count);
+        ranked.truncate(count);
+    }
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(_, node)| node).collect()
+}
+
+/// Returns the rendezvous weight. Node ids are public keys and already random, so SplitMix64 mixing
+/// is enough.
+fn weight(of: NodeId, keeper: NodeId) -> u64 {
+    let start =
+        |node: NodeId| u64::from_be_bytes(*node.0.first_chunk().expect("an id has 32 bytes"));
+    let mixed = start(of).rotate_left(32) ^ start(keeper);
+    let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+/// An inventory stored on this node: its own, or a replica of another node's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HeldInventory {
+    /// The node that the inventory describes.
+    pub node: NodeId,
+    /// The digest of the inventory.
+    pub digest: u64,
+}
+
+/// A replication request to send to a replica holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Offer {
+    /// The replica holder.
+    pub to: NodeId,
+    /// The inventory.
+    pub holding: HeldInventory,
+    /// Whether the full inventory is sent. Otherwise the request only checks that the holder has
+    /// it.
+    pub is_whole: bool,
+}
+
+/// Tracks which inventories this node has replicated to which members.
+#[derive(Debug)]
+pub struct InventoryPlacement {
+    me: NodeId,
+    /// Keyed by (inventory owner, replica holder).
+    holders: BTreeMap<(NodeId, NodeId), HolderState>,
+}
+
+#[derive(Debug)]
+struct HolderState {
+    /// The holder's boot number. A holder that has restarted may have lost its replicas.
+    boot: u64,
+    /// The digest that the holder is believed to have.
+    known_digest: Option<u64>,
+    /// Time of the next check or retry.
+    next: Duration,
+    sends: TokenBucket,
+    failures: u32,
+    /// When the next offer is due; `None` while one is in flight.
+    due: Option<Duration>,
+    is_in_flight: bool,
+}
+
+impl InventoryPlacement {
+    /// Creates the state of a node that has sent no offers yet.
+    pub fn new(me: NodeId) -> Self {
+        Self { me, holders: BTreeMap::new() }
+    }
+
+    /// Returns the offers to send now. `alive` maps the other live members to their boot numbers.
+    /// Pass the result of each offer to [`on_offer_result`](Self::on_offer_result).
+    pub fn offers(
+        &mut self,
+        now: Duration,
+        holdings: &[HeldInventory],
+        alive: &BTreeMap<NodeId, u64>,
+    ) -> Vec<Offer> {
+        let (mut offers, mut wanted) = (Vec::new(), BTreeSet::new());
+        for &holding in holdings.iter().filter(|holding| !alive.contains_key(&holding.node)) {
+            let members = alive.keys().copied().chain([self.me]);
+            for to in replica_holders(holding.node, members, REPLICA_COUNT) {
+                let Some(&boot) = alive.get(&to) else { continue };
+                wanted.insert((holding.node, to));
+                // When acting for a dead node, check before sending: the other holders offer the
+                // same inventory.
+                let has = (holding.node != self.me).then_some(holding.digest);
+                let holder = self.holders.entry((holding.node, to));
+                let holder = holder.or_insert_with(|| HolderState::new(boot, has, now));
+                if holder.boot != boot {
+                    (holder.boot, holder.next, holder.failures) = (boot, now, 0);
+                }
+                if let Some(is_whole) = holder.poll_offer(now, holding.digest) {
+                    offers.push(Offer { to, holding, is_whole });
+                }
+            }
+        }
+        self.holders.retain(|pair, _| wanted.contains(pair));
+        offers
+    }
+
+    /// Records the result of an offer. `keeps` is whether the holder has the inventory, or `None`
+    /// if it did not respond.
+    pub fn on_offer_result(&mut self, now: Duration, offer: Offer, keeps: Option<bool>) {
+        let Some(holder) = self.holders.get_mut(&(offer.holding.node, offer.to)) else { return };
+        holder.is_in_flight = false;
+        match keeps {
+            Some(true) => {
+                (holder.known_digest, holder.next, holder.failures) =
+                    (Some(offer.holding.digest), now + RENEW_EVERY, 0);
+            }
+            Some(false) if !offer.is_whole => (holder.known_digest, holder.failures) = (None, 0),
+            _ => {
+                holder.next = now + RETRY.wait(holder.failures);
+                holder.failures = holder.failures.saturating_add(1);
+            }
+        }
+    }
+
+    /// Returns when [`offers`](Self::offers) will next return an offer, if nothing changes until
+    /// then.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.holders.values().filter_map(|holder| holder.due).min()
+    }
+}
+
+impl HolderState {
+    fn new(boot: u64, has: Option<u64>, now: Duration) -> Self {
+        let sends = TokenBucket::full(SEND_RATE_LIMIT, now);
+        Self {
+            boot,
+            known_digest: has,
+            next: now,
+            sends,
+            failures: 0,
+            due: None,
+            is_in_flight: false,
+        }
+    }
+
+    /// Returns `Some` if an offer is due now, with whether it must carry the full inventory.
+    fn poll_offer(&mut self, now: Duration, digest: u64) -> Option<bool> {
+        self.due = None;
+        if self.is_in_flight {
+            return None;
+        }
+        self.sends.refill(SEND_RATE_LIMIT, now);
+        let is_whole = self.known_digest != Some(digest);
+        let due = match is_whole {
+            true if self.failures > 0 => self.next.max(now + self.sends.wait(SEND_RATE_LIMIT)),
+            true => now + self.sends.wait(SEND_RATE_LIMIT),
+            false => self.next,
+        };
+        if due > now {
+            self.due = Some(due);
+            return None;
+        }
+        if is_whole {
+            self.sends.take_with_debt(1);
+        }
+        self.is_in_flight = true;
+        Some(is_whole)
+    }
+}

@@ -1,0 +1,286 @@
+//! Storages of type nfs, cifs and dir, and the systemd units that mount them (systemd.mount(5)).
+//!
+//! The helper generates units from the settings as root, so every part is validated here: no value
+//! can inject a line into the unit, refer to a host file, or enable setuid programs on the share.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use peerage_types::address::bracketed;
+use serde::{Deserialize, Serialize};
+
+/// Prefix of the first line of generated units. The storage name follows.
+const UNIT_HEADER: &str = "# peerage writes this unit for the document storage/";
+
+/// Timeout for systemd to mount or unmount, in seconds.
+pub const MOUNT_SECONDS: u64 = 30;
+
+/// Allowed mount options, with or without a value (nfs(5), mount.cifs(8), mount(8)).
+const OPTIONS: &str = "ac acdirmax acdirmin acl acregmax acregmin actimeo async cache cto dir_mode echo_interval \
+    file_mode forcegid forceuid fsc gid hard intr iocharset local_lock lock lookupcache max_channels mfsymlinks \
+    minorversion mountport mountproto multichannel nconnect nfsvers noac noacl noatime nobrl nocto nodev nodfs \
+    nodiratime noexec nolock noperm nordirplus noresvport noserverino nosharecache nosuid nounix port proto rdma \
+    relatime retrans ro rsize rw seal sec serverino soft softerr softreval sync tcp timeo udp uid vers wsize xprtsec";
+
+/// The subdirectory for each content type, following Proxmox VE's storage layout.
+const CONTENT_DIRS: [(&str, &str); 7] = [
+    ("backup", "dump"),
+    ("images", "images"),
+    ("import", "import"),
+    ("iso", "template/iso"),
+    ("rootdir", "private"),
+    ("snippets", "snippets"),
+    ("vztmpl", "template/cache"),
+];
+
+/// A document under `storage/`, with its secrets decrypted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Storage {
+    /// The storage's directory on the host.
+    pub path: String,
+    /// Whether to create that directory if it is missing.
+    pub create_base_path: bool,
+    create_subdirs: bool,
+    #[serde(default)]
+    content: Vec<String>,
+    #[serde(default)]
+    content_dirs: BTreeMap<String, String>,
+    #[serde(default)]
+    options: String,
+    #[serde(flatten)]
+    source: Source,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Source {
+    Dir {
+        is_mountpoint: String,
+    },
+    Nfs {
+        server: String,
+        export: String,
+    },
+    Cifs {
+        server: String,
+        share: String,
+        subdir: Option<String>,
+        username: Option<String>,
+        password: Option<String>,
+        domain: Option<String>,
+        smbversion: String,
+    },
+}
+
+/// The validated mount unit and directories that a storage needs on a host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Layout {
+    /// The storage's directory, without a trailing slash.
+    pub path: String,
+    /// The unit that mounts the storage; `None` for a local directory.
+    pub unit: Option<MountUnit>,
+    /// A path that must be mounted before anything is written.
+    pub mount_point: Option<String>,
+    /// The subdirectories to create.
+    pub folders: Vec<String>,
+}
+
+/// A mount unit of systemd.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountUnit {
+    /// The unit's file name.
+    pub name: String,
+    /// The contents of the unit file.
+    pub text: String,
+    /// The contents of the credentials file, which only root may read.
+    pub credentials: Option<String>,
+}
+
+impl MountUnit {
+    /// Extracts the storage name and mount point from a unit file, or returns `None` if peerage did
+    /// not write it.
+    pub fn storage_of(text: &str) -> Option<(&str, &str)> {
+        let id = text.lines().next()?.strip_prefix(UNIT_HEADER)?;
+        Some((id, text.lines().find_map(|line| line.strip_prefix("Where="))?))
+    }
+}
+
+impl Storage {
+    /// The storage types that a host can set up.
+    pub const TYPES: [&str; 3] = ["cifs", "dir", "nfs"];
+
+    /// Returns the host layout of the storage `id`. `credentials` is the path of its credentials
+    /// file.
+    ///
+    /// # Errors
+    /// A message that names the invalid field and its allowed values. It never quotes a password.
+    pub fn layout(&self, id: &str, credentials: &Path) -> Result<Layout, String> {
+        if !is_name(id) {
+            return Err(format!("{id:?} is not a valid storage name"));
+        }
+        let path = format!("/{}", validate_path("path", &self.path)?);
+        let mount_point = match &self.source {
+            Source::Dir { is_mountpoint } => match is_mountpoint.as_str() {
+                "no" | "false" | "0" => None,
+                "yes" | "true" | "1" => Some(path.clone()),
+                other => Some(format!("/{}", validate_path("is_mountpoint", other)?)),
+            },
+            _ => Some(path.clone()),
+        };
+        let kinds =
+            CONTENT_DIRS.iter().filter(|(kind, _)| self.content.iter().any(|one| one == kind));
+        let is_writable = self.options.split(',').all(|option| option.trim() != "ro");
+        let folders = kinds.filter(|_| self.create_subdirs && is_writable).map(|(kind, usual)| {
+            validate_path(
+                "content-dirs",
+                self.content_dirs.get(*kind).map_or(usual, String::as_str),
+            )
+        });
+        let folders = folders.map(|folder| folder.map(str::to_owned)).collect::<Result<_, _>>()?;
+        Ok(Layout { unit: self.unit(id, &path, credentials)?, path, mount_point, folders })
+    }
+
+    fn unit(&self, id: &str, path: &str, file: &Path) -> Result<Option<MountUnit>, String> {
+        let given = self.options.split(',').map(str::trim).filter(|one| !one.is_empty());
+        let mut options: Vec<_> = given.map(validate_option).collect::<Result<_, _>>()?;
+        let mut credentials = None;
+        let (kind, what) = match &self.source {
+            Source::Dir { .. } => return Ok(None),
+            Source::Nfs { server, export } => ("nfs", format!("{}:{export}", bracketed(server))),
+            Source::Cifs { server, share, subdir, username, password, domain, smbversion } => {
+                if smbversion != "default" {
+                    options.push(validate_option(&format!("vers={smbversion}"))?);
+                }
+                credentials = username
+                    .as_ref()
+                    .map(|user| render_credentials(user, password, domain))
+                    .transpose()?;
+                options.push(match credentials {
+                    Some(_) => format!("credentials={}", file.display()),
+                    None => "guest".to_owned(),
+                });
+                ("cifs", format!("//{server}/{share}{}", subdir.as_deref().unwrap_or_default()))
+            }
+        };
+        let is_plain = |c: char| c.is_alphanumeric() || " /._-+@:$[]".contains(c);
+        if !what.chars().all(is_plain) || what.starts_with(['-', ' ']) {
+            return Err(format!(
+                "{what:.200?} has other characters than letters, digits and / . _ - + @ $"
+            ));
+        }
+        // The last occurrence of an option wins. `nofail` keeps an unreachable server from blocking
+        // the boot.
+        options.push("nosuid,nodev,_netdev,nofail".to_owned());
+        // systemd expands variables in the arguments that it passes to mount.
+        let (what, options) = (what.replace('$', "$$"), options.join(","));
+        let text = format!(
+            "{UNIT_HEADER}{id}\n[Unit]\nDescription=peerage storage {id}\n\n\
+             [Mount]\nWhat={what}\nWhere={path}\nType={kind}\nOptions={options}\nTimeoutSec={MOUNT_SECONDS}\n\n\
+             [Install]\nWantedBy=remote-fs.target\n"
+        );
+        // systemd.unit(5), "String Escaping for Inclusion in Unit Names".
+        let name = format!("{}.mount", path[1..].replace('-', "\\x2d").replace('/', "-"));
+        Ok(Some(MountUnit { name, text, credentials }))
+    }
+}
+
+/// Renders a credentials file for mount.cifs(8).
+fn render_credentials(
+    user: &str,
+    password: &Option<String>,
+    domain: &Option<String>,
+) -> Result<String, String> {
+    let password = password.as_deref().unwrap_or_default();
+    let domain = domain.as_deref().map(|domain| ("domain", domain));
+    let line = |(field, value): (&str, &str)| {
+        // mount.cifs passes the user and domain to the kernel in a comma-separated list.
+        match value.contains(|c: char| c.is_control() || (c == ',' && field != "password")) {
+            true => Err(format!("{field} has a character that mount.cifs does not take")),
+            false => Ok(format!("{field}={value}\n")),
+        }
+    };
+    [("username", user), ("password", password)].into_iter().chain(domain).map(line).collect()
+}
+
+fn validate_option(given: &str) -> Result<String, String> {
+    let (name, value) = given.split_once('=').unwrap_or((given, "1"));
+    match OPTIONS.split(' ').any(|known| known == name) && is_name(value) {
+        true => Ok(given.to_owned()),
+        false => Err(format!(
+            "the mount option {name:.40?} is not allowed in this form: use common options, such as \
+             ro or vers=4.2"
+        )),
+    }
+}
+
+/// Validates that every segment of `path` is a plain name, and returns it without leading and
+/// trailing slashes.
+fn validate_path<'p>(field: &str, path: &'p str) -> Result<&'p str, String> {
+    let inner = path.trim_matches('/');
+    match inner.split('/').all(is_name) {
+        true => Ok(inner),
+        false => {
+            Err(format!("{field} must be a path of letters, digits and . _ -, and is {path:.200?}"))
+        }
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::settings::deserialize_document;
+
+    #[test]
+    fn share_renders_to_unit_without_its_password() {
+        let more = json!({"username": "u", "password": "a,b", "options": "soft, uid=7", "content": ["iso"]});
+        let Layout { unit, folders, .. } = layout(more).unwrap();
+        let MountUnit { name, text, credentials } = unit.unwrap();
+        assert_eq!(name, "mnt-nas\\x2d1.mount");
+        let mount = "What=//nas/data\nWhere=/mnt/nas-1\nType=cifs\nOptions=soft,uid=7,credentials=/c,nosuid,nodev,";
+        assert!(text.contains(mount) && !text.contains("a,b"), "{text}");
+        assert_eq!(MountUnit::storage_of(&text), Some(("nas1", "/mnt/nas-1")));
+        assert_eq!(credentials.unwrap(), "username=u\npassword=a,b\n");
+        assert_eq!(folders, ["template/iso"]);
+    }
+
+    #[test]
+    fn fields_cannot_inject_mount_options_or_unit_lines() {
+        for more in [
+            json!({"options": "suid"}),
+            json!({"options": "bind"}),
+            json!({"options": "credentials=/etc/shadow"}),
+            json!({"options": "x-systemd.requires=debug-shell.service"}),
+            json!({"options": "vers=3\nType=none"}),
+            json!({"smbversion": "3,suid"}),
+            json!({"share": "a\nWhere=/etc"}),
+            json!({"share": "a,ip=10.6.6.6"}),
+            json!({"share": "a\\"}),
+            json!({"share": "%m"}),
+            json!({"username": "u,ip=10.6.6.6"}),
+            json!({"username": "u", "password": "a\nb"}),
+            json!({"type": "nfs", "server": "--bind", "export": "/"}),
+            json!({"path": "/mnt/../etc"}),
+            json!({"path": "/"}),
+            json!({"content": ["iso"], "content-dirs": {"iso": "../../etc"}}),
+        ] {
+            assert!(layout(more.clone()).is_err(), "{more}");
+        }
+    }
+
+    fn layout(more: Value) -> Result<Layout, String> {
+        let usual =
+            json!({"type": "cifs", "server": "nas", "share": "data", "path": "/mnt/nas-1/"});
+        let fields = [usual, more].into_iter().flat_map(|part| part.as_object().unwrap().clone());
+        deserialize_document::<Storage>("storage/nas1", fields.collect())
+            .unwrap()
+            .layout("nas1", Path::new("/c"))
+    }
+}

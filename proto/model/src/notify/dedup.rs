@@ -1,0 +1,95 @@
+//! Converts node events into notifications, with ids that deduplicate them across nodes.
+
+use std::collections::BTreeMap;
+
+use peerage_types::notice::NoticeKind;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use super::{EventId, Notification, Severity};
+
+/// Maximum number of distinct events whose repetitions are counted.
+const RECENT_MAX: usize = 4096;
+
+/// Assigns each event the same id that other nodes assign to it.
+#[derive(Debug, Default)]
+pub struct Deduplicator {
+    /// For each recent repeatable event: when it was last seen, in seconds, and how often before
+    /// that. The count ensures that a node that goes down twice within seconds is reported twice.
+    recent: BTreeMap<u64, (u64, u64)>,
+}
+
+impl Deduplicator {
+    /// Returns the notification for an event, or `None` if the event is not worth one.
+    pub fn observe(
+        &mut self,
+        kind: &str,
+        node: Option<&str>,
+        message: &str,
+        data: &Value,
+        at_ms: u64,
+    ) -> Option<Notification> {
+        let severity = severity(kind, data)?;
+        let node = node.unwrap_or_default();
+        let id = if !data["stamp"].is_null() || !data["ended_ms"].is_null() {
+            // The id omits the time: a node that was offline sees such an event much later than the
+            // others.
+            EventId { hash: hash(&[kind.as_bytes(), data.to_string().as_bytes()]), at_s: 0 }
+        } else {
+            // The message of a liveness event differs between nodes, so it is not hashed.
+            let words = if data["was"].is_null() { message } else { "" };
+            self.next_event_id(hash(&[kind, node, words].map(str::as_bytes)), at_ms / 1000)
+        };
+        let path = data["path"].as_str().unwrap_or_default();
+        let [kind, node, path, message] = [kind, node, path, message].map(str::to_owned);
+        Some(Notification { id, at_ms, severity, kind, node, path, message }.sanitize())
+    }
+
+    fn next_event_id(&mut self, hash: u64, at_s: u64) -> EventId {
+        self.recent.retain(|_, (last_s, _)| last_s.abs_diff(at_s) <= 2 * EventId::DEDUP_WINDOW_S);
+        let before = self.recent.remove(&hash).map_or(0, |(_, before)| before + 1);
+        if self.recent.len() < RECENT_MAX {
+            self.recent.insert(hash, (at_s, before));
+        }
+        EventId { hash: hash.wrapping_add(before), at_s }
+    }
+}
+
+/// Returns whether an event about a node in maintenance should be suppressed.
+///
+/// Its return is still reported, since it may have been reported down before the maintenance. So
+/// are threats to its data, and user actions on it.
+pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
+    let is_harmless =
+        || NoticeKind::ALL.iter().any(|one| one.as_str() == kind && !one.is_critical());
+    matches!(kind, "down" | "stopped" | "path" | "guest")
+        || (data["notice"] == "begins" && is_harmless())
+}
+
+fn severity(kind: &str, data: &Value) -> Option<Severity> {
+    let is_grave = || NoticeKind::ALL.iter().any(|one| one.as_str() == kind && one.is_critical());
+    Some(match (kind, data["notice"].as_str()) {
+        (_, Some("begins")) if is_grave() => Severity::Error,
+        (_, Some("begins")) => Severity::Warning,
+        (_, Some(_)) => Severity::Notice,
+        // Suspicion resolves within seconds, and a starting agent rediscovers all members.
+        ("suspect" | "unknown", _) => return None,
+        ("alive", _) if data["was"] == "suspect" || data["was"] == "unknown" => return None,
+        ("down", _) => Severity::Error,
+        ("duplicate" | "objected" | "sign-in-failed" | "unaccepted", _) => Severity::Warning,
+        ("guest", _) if data["state"] == "crashed" => Severity::Warning,
+        ("guest-power", _) if data["step"] == "failed" => Severity::Warning,
+        ("guest" | "guest-power" | "path" | "settings" | "signed-in", _) => Severity::Info,
+        _ => Severity::Notice,
+    })
+}
+
+/// Returns a hash that is stable across nodes and versions.
+pub(super) fn hash(parts: &[&[u8]]) -> u64 {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    u64::from_be_bytes(*hash.finalize().first_chunk().expect("SHA-256 has 32 bytes"))
+}

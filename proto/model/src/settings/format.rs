@@ -1,0 +1,334 @@
+//! String formats for settings fields, each with a description, an example and a validator.
+
+use std::net::{IpAddr, SocketAddr};
+
+use peerage_crdt::Path;
+use peerage_types::address::{Address, HostName};
+
+use super::Condition;
+
+/// A string format, like `format` in JSON Schema.
+#[derive(Debug)]
+pub struct Form {
+    /// A description for error messages, such as "a host name or an IP address".
+    pub expected: &'static str,
+    /// An example of a valid string.
+    pub example: &'static str,
+    fits: fn(&str) -> bool,
+}
+
+impl Form {
+    const fn new(expected: &'static str, example: &'static str, fits: fn(&str) -> bool) -> Self {
+        Self { expected, example, fits }
+    }
+
+    /// Returns whether the format allows multiple lines.
+    pub fn has_lines(&self) -> bool {
+        self.fits("two\nlines") || self.example.starts_with("-----")
+    }
+
+    /// Returns whether `text` is valid in this format.
+    pub fn fits(&self, text: &str) -> bool {
+        (self.fits)(text)
+    }
+}
+
+/// Maximum length of a line, in characters.
+const LINE_MAX: usize = 256;
+
+/// Maximum length of free text, in bytes.
+const PROSE_MAX: usize = 64 * 1024;
+
+pub(super) const LINE: &Form =
+    &Form::new("one line of at most 256 characters", "the shelf in room 2", |text| {
+        text.chars().count() <= LINE_MAX && !text.chars().any(char::is_control)
+    });
+
+pub(super) const PROSE: &Form =
+    &Form::new("a text of at most 64 KiB", "Bought in 2024.", |text| text.len() <= PROSE_MAX);
+
+pub(super) const ID: &Form = &Form::new(
+    "a name of 2 to 64 characters: a letter first, then letters, digits and . _ -",
+    "nas1",
+    |text| {
+        let is_inner = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        (2..=64).contains(&text.len())
+            && text.starts_with(|c: char| c.is_ascii_alphabetic())
+            && text.ends_with(|c: char| c.is_ascii_alphanumeric())
+            && text.chars().all(is_inner)
+    },
+);
+
+pub(super) const DIRECTORY: &Form =
+    &Form::new("an absolute path without . and .. in it", "/srv/data", |text| {
+        let goes_on = |part: &str| part != "." && part != "..";
+        text.starts_with('/') && !text.contains('\0') && text.split('/').all(goes_on)
+    });
+
+pub(super) const FILE: &Form = &Form::new(
+    "an absolute path of letters, digits and . _ - + @ :",
+    "/etc/app/app.conf",
+    |text| {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@:".contains(c);
+        DIRECTORY.fits(text)
+            && text.chars().all(is_plain)
+            && !text.ends_with('/')
+            && !text.contains("//")
+    },
+);
+
+pub(super) const MODE: &Form = &Form::new(
+    "a file mode as for chmod, without the setuid, setgid and sticky bits",
+    "0640",
+    |text| {
+        let digits = text.strip_prefix('0').unwrap_or(text);
+        digits.len() == 3 && digits.chars().all(|c| ('0'..='7').contains(&c))
+    },
+);
+
+pub(super) const SETTING: &Form =
+    &Form::new("a document path or path prefix", "storage", |text| Path::setting(text).is_ok());
+
+pub(super) const HOST: &Form =
+    &Form::new("a host name or an IP address", "nas.example.org", is_host);
+
+pub(super) const CERT_NAME: &Form = &Form::new(
+    "a DNS name, in which {node} stands for the node's name, a wildcard, an IP address, or {address}",
+    "www.example.org",
+    |text| {
+        let domain = text.strip_prefix("*.").unwrap_or(text).replace("{node}", "node");
+        text == "{address}" || IP.fits(text) || domain.parse::<HostName>().is_ok()
+    },
+);
+
+pub(super) const CERT_DIRECTORY: &Form = &Form { example: "/etc/ssl/peerage/www", ..*FILE };
+
+pub(super) const COMMAND: &Form = &Form { example: "reload-nginx", ..*ID };
+
+pub(super) const SUBTREE: &Form =
+    &Form::new("a domain, or a network as address/prefix", "example.org", |text| {
+        NETWORK.fits(text) || text.parse::<HostName>().is_ok()
+    });
+
+pub(super) const SOCKET: &Form =
+    &Form::new("an IP address with a port", "127.0.0.1:8053", |text| {
+        text.parse::<SocketAddr>().is_ok()
+    });
+
+pub(super) const ENDPOINT: &Form =
+    &Form::new("a host with a port", "localhost:443", |text| text.parse::<Address>().is_ok());
+
+pub(super) const IP: &Form =
+    &Form::new("an IP address", "10.0.0.1", |text| text.parse::<IpAddr>().is_ok());
+
+pub(super) const NETWORK: &Form =
+    &Form::new("a network as address/prefix", "10.0.0.0/24", |text| {
+        is_address_with_prefix(text) && {
+            let (ip, prefix) = text.split_once('/').expect("it has a prefix");
+            let (ip, prefix): (IpAddr, u32) =
+                (ip.parse().expect("as above"), prefix.parse().expect("as above"));
+            match ip {
+                IpAddr::V4(ip) => ip.to_bits().checked_shl(prefix).unwrap_or(0) == 0,
+                IpAddr::V6(ip) => ip.to_bits().checked_shl(prefix).unwrap_or(0) == 0,
+            }
+        }
+    });
+
+pub(super) const ADDRESS_IN_NETWORK: &Form = &Form::new(
+    "an IP address with the prefix of its network",
+    "10.0.0.5/24",
+    is_address_with_prefix,
+);
+
+pub(super) const URL: &Form = &Form::new(
+    "an address that begins with http:// or https://",
+    "https://example.org/x",
+    |text| {
+        let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+        let host = rest.map(|rest| rest.split(['/', '?', '#']).next().unwrap_or_default());
+        host.is_some_and(|host| !host.is_empty())
+            && !text.chars().any(|c| c.is_whitespace() || c.is_control())
+    },
+);
+
+pub(super) const EMAIL: &Form = &Form::new("an e-mail address", "admin@example.org", |text| {
+    let parts = text.rsplit_once('@');
+    parts.is_some_and(|(who, host)| !who.is_empty() && is_host(host))
+        && !text.contains(char::is_whitespace)
+});
+
+pub(super) const MAC_PREFIX: &Form =
+    &Form::new("the beginning of a unicast MAC address, 1 to 3 bytes", "BC:24:11", |text| {
+        let bytes: Vec<_> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
+        let is_whole = text.split(':').all(|byte| byte.len() == 2 && !byte.starts_with('+'));
+        is_whole && bytes.len() <= 3 && matches!(bytes[..], [Ok(first), ..] if first & 1 == 0)
+    });
+
+pub(super) const INTERFACE: &Form =
+    &Form::new("the name of a network interface, of at most 15 characters", "vmbr0", |text| {
+        (1..=15).contains(&text.len())
+            && text.starts_with(|c: char| c.is_ascii_alphabetic())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
+    });
+
+pub(super) const TAG: &Form =
+    &Form::new("a tag of lowercase letters, digits and _ - + .", "prod", |text| {
+        text.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
+            && text
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-+.".contains(c))
+    });
+
+pub(super) const COLORS: &Form = &Form::new(
+    "a color as six hexadecimal digits, optionally followed by a colon and the text color",
+    "ff8000:000000",
+    |text| {
+        let is_color = |part: &str| part.len() == 6 && part.chars().all(|c| c.is_ascii_hexdigit());
+        text.split(':').count() <= 2 && text.split(':').all(is_color)
+    },
+);
+
+pub(super) const FINGERPRINT: &Form = &Form::new(
+    "a SHA-256 as 32 pairs of hexadecimal digits with colons between them",
+    "A1:B2:C3:…",
+    |text| {
+        let is_byte = |part: &str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
+        text.split(':').count() == 32 && text.split(':').all(is_byte)
+    },
+);
+
+pub(super) const CERTIFICATES: &Form =
+    &Form::new("one or more certificates in PEM", "-----BEGIN CERTIFICATE-----…", |text| {
+        let (begins, ends) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
+        let lines = |mark: &str| text.lines().filter(|line| line.trim() == mark).count();
+        let count = lines(begins);
+        count > 0
+            && count == lines(ends)
+            && !text.contains("PRIVATE KEY")
+            && text.trim_start().starts_with(begins)
+            && text.trim_end().ends_with(ends)
+    });
+
+pub(super) const TIME_ZONE: &Form =
+    &Form::new("a time zone of the IANA database", "Europe/Zurich", |text| {
+        let is_part = |part: &str| {
+            part.starts_with(|c: char| c.is_ascii_alphabetic())
+                && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-+".contains(c))
+        };
+        text.len() <= 64 && text.split('/').all(is_part)
+    });
+
+pub(super) const MATCH: &Form =
+    &Form::new("regex:FIELD=PATTERN or exact:FIELD=VALUE", "exact:node=pve-1", |text| {
+        Condition::parse(text).is_some()
+    });
+
+pub(super) const SECRET: &Form =
+    &Form::new("a text of at most 64 KiB", "correct horse battery", |text| {
+        !text.is_empty() && text.len() <= PROSE_MAX
+    });
+
+/// The formats whose example is not abbreviated.
+#[cfg(test)]
+static ALL: [&Form; 26] = [
+    CERT_DIRECTORY,
+    COMMAND,
+    LINE,
+    PROSE,
+    ID,
+    DIRECTORY,
+    FILE,
+    MODE,
+    SETTING,
+    HOST,
+    CERT_NAME,
+    SUBTREE,
+    SOCKET,
+    ENDPOINT,
+    IP,
+    NETWORK,
+    ADDRESS_IN_NETWORK,
+    URL,
+    EMAIL,
+    MAC_PREFIX,
+    INTERFACE,
+    TAG,
+    COLORS,
+    TIME_ZONE,
+    MATCH,
+    SECRET,
+];
+
+fn is_host(text: &str) -> bool {
+    text.parse::<IpAddr>().is_ok() || text.parse::<HostName>().is_ok()
+}
+
+fn is_address_with_prefix(text: &str) -> bool {
+    let Some((ip, prefix)) = text.split_once('/') else { return false };
+    let most = match ip.parse::<IpAddr>() {
+        Ok(IpAddr::V4(_)) => 32,
+        Ok(IpAddr::V6(_)) => 128,
+        Err(_) => return false,
+    };
+    prefix.bytes().all(|byte| byte.is_ascii_digit())
+        && prefix.parse::<u32>().is_ok_and(|prefix| prefix <= most)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_example_matches_its_format() {
+        for form in ALL {
+            assert!(form.fits(form.example), "{}: {}", form.expected, form.example);
+        }
+    }
+
+    #[test]
+    fn invalid_strings_are_rejected() {
+        for (form, wrong) in [
+            (LINE, "two\nlines"),
+            (ID, "9nas"),
+            (ID, "nas/1"),
+            (ID, "n"),
+            (DIRECTORY, "srv/data"),
+            (DIRECTORY, "/srv/../etc"),
+            (FILE, "/etc/x;id"),
+            (FILE, "/etc/"),
+            (MODE, "4755"),
+            (MODE, "0800"),
+            (SETTING, "@member/x"),
+            (SETTING, "storage/"),
+            (HOST, "nas 1"),
+            (HOST, "10.0.0"),
+            (NETWORK, "10.0.0.5/24"),
+            (NETWORK, "10.0.0.0"),
+            (NETWORK, "10.0.0.0/33"),
+            (NETWORK, "::1/64"),
+            (ADDRESS_IN_NETWORK, "10.0.0.5"),
+            (URL, "ftp://x"),
+            (URL, "https:///x"),
+            (EMAIL, "admin"),
+            (MAC_PREFIX, "BD:24:11"),
+            (MAC_PREFIX, "BC:24:11:00"),
+            (INTERFACE, "0eth"),
+            (TAG, "Prod"),
+            (COLORS, "red"),
+            (FINGERPRINT, "AB:CD"),
+            (CERTIFICATES, "-----BEGIN PRIVATE KEY-----"),
+            (CERTIFICATES, "-----BEGIN CERTIFICATE-----MII-----END CERTIFICATE-----"),
+            (TIME_ZONE, "Europe/../x"),
+            (MATCH, "node=pve-1"),
+            (MATCH, "regex:node=(pve"),
+            (SECRET, ""),
+        ] {
+            assert!(!form.fits(wrong), "{}: {wrong}", form.expected);
+        }
+        assert!(CERTIFICATES.has_lines() && !HOST.has_lines());
+        assert!(CERTIFICATES.fits("-----BEGIN CERTIFICATE-----\nMII\n-----END CERTIFICATE-----\n"));
+        assert!(
+            NETWORK.fits("fd00::/8") && NETWORK.fits("0.0.0.0/0") && NETWORK.fits("10.0.0.1/32")
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! Schema violations, with messages that say what to write instead.
+
+use std::fmt;
+
+/// A violation of a document's schema.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Violation {
+    /// The location in the document, such as `server`, `nodes[2]` or `prune-backups.keep-last`.
+    /// Empty if the document's path is invalid.
+    pub place: String,
+    /// The kind of violation.
+    pub wrong: ViolationKind,
+}
+
+/// The kind of a schema violation.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ViolationKind {
+    /// A required field is missing.
+    Missing {
+        /// A description of the accepted values.
+        expected: String,
+        /// An example of a valid value.
+        example: String,
+    },
+    /// The field is unknown to this version.
+    Unknown {
+        /// A known field with a similar name.
+        near: Option<&'static str>,
+    },
+    /// The document type is unknown to this version.
+    UnknownType {
+        /// The known types, separated by commas.
+        known: String,
+    },
+    /// The value has the wrong type or is out of range.
+    Value {
+        /// The actual value.
+        found: String,
+        /// A description of the accepted values.
+        expected: String,
+        /// An example of a valid value.
+        example: String,
+    },
+    /// A list contains a duplicate.
+    Twice {
+        /// The value.
+        value: String,
+    },
+    /// A reference points to a document or node that does not exist.
+    Nowhere {
+        /// The document or the node.
+        what: String,
+    },
+    /// An immutable field was changed.
+    Fixed {
+        /// The field's current value.
+        value: String,
+    },
+}
+
+impl Violation {
+    /// Redacts the value, for a field that is a secret.
+    pub(super) fn redact(&mut self) {
+        if let ViolationKind::Value { found: value, .. }
+        | ViolationKind::Twice { value }
+        | ViolationKind::Fixed { value } = &mut self.wrong
+        {
+            *value = "a secret of another kind".to_owned();
+        }
+    }
+
+    /// Returns whether the document might be valid for a newer version.
+    pub fn may_be_newer(&self) -> bool {
+        matches!(self.wrong, ViolationKind::Unknown { .. } | ViolationKind::UnknownType { .. })
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { place, wrong } = self;
+        match (wrong, place.as_str()) {
+            (ViolationKind::Missing { expected, example }, _) => {
+                write!(f, "{place} is missing: {expected}, such as {example}")
+            }
+            (ViolationKind::Unknown { near: Some(near) }, _) => {
+                write!(f, "there is no field {place}; did you mean {near}?")
+            }
+            (ViolationKind::Unknown { near: None }, _) => write!(f, "there is no field {place}"),
+            (ViolationKind::UnknownType { known }, _) => {
+                write!(f, "this version does not know this {place}; it knows: {known}")
+            }
+            (ViolationKind::Value { found, expected, example }, "") => {
+                write!(f, "{found} is not {expected}, such as {example}")
+            }
+            (ViolationKind::Value { found, expected, example }, _) => {
+                write!(f, "{place} is {found}, but must be {expected}, for example {example}")
+            }
+            (ViolationKind::Twice { value }, _) => write!(f, "{place} names {value} twice"),
+            (ViolationKind::Nowhere { what }, _) => {
+                write!(f, "{place} names {what}, which does not exist")
+            }
+            (ViolationKind::Fixed { value }, _) => write!(
+                f,
+                "{place} cannot be changed from {value}: remove the document and create it again"
+            ),
+        }
+    }
+}
+
+/// Formats a value for an error message, truncating it if it is long.
+pub(super) fn format_value(value: &serde_json::Value) -> String {
+    const CHARS_MAX: usize = 60;
+    let text = value.to_string();
+    match text.char_indices().nth(CHARS_MAX) {
+        Some((at, _)) => format!("{}…", &text[..at]),
+        None => text,
+    }
+}

@@ -1,0 +1,258 @@
+//! Gossip: disseminates member updates, sends the table on request, and issues challenges.
+//!
+//! A node gossips every change to its table over the active view. A small batch of updates goes to
+//! many members, twice, because failure detection depends on it; with more than 400 members, a down
+//! update first goes to the whole active view. A large batch, as after a cold start, goes to three
+//! members once, and so do first sightings. Heartbeats reveal lost updates, and a table exchange
+//! repairs them.
+//!
+//! A peer's table may list a member as down that is alive here, for example if the peer was
+//! partitioned. That is no reason for suspicion, so this node forwards the entry as a *challenge*.
+//! A live member receives it and moves to a new generation, which everyone accepts. Otherwise this
+//! node probes the member.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use peerage_types::id::NodeId;
+use rand::RngExt;
+
+use super::codec::{FeedRequest, Message, UPDATES_MAX};
+use super::identity::{Generation, MemberUpdate};
+use super::table::Table;
+use super::timers::LivenessTimer;
+use super::{Evidence, Liveness, State, config};
+use crate::overlay::{ACTIVE_VIEW_MAX, RingIndex, Side};
+
+/// The updates, tables and challenges that are waiting to be sent.
+#[derive(Debug, Default)]
+pub(super) struct BroadcastQueue {
+    /// Ring indexes of the changed rows, without duplicates.
+    queued: VecDeque<RingIndex>,
+    /// Whether any queued update is more than a first sighting.
+    pub(super) is_urgent: bool,
+    /// The members whose updates were sent in the last round and will be sent once more.
+    retransmit: Vec<NodeId>,
+    /// The members that are receiving the table, each with the ring index of its next part.
+    feeds: Vec<(NodeId, RingIndex)>,
+    /// The challenged generations, each with the start time of the challenge. Bounded by the
+    /// roster.
+    challenged: BTreeMap<NodeId, (Generation, Duration)>,
+    /// The challenges that have not been gossiped yet.
+    unsent_challenges: VecDeque<NodeId>,
+    /// When the last gossip was sent. Retransmissions do not count, or a down update would wait
+    /// behind the retransmission of its suspicion.
+    last_sent: Option<Duration>,
+}
+
+impl BroadcastQueue {
+    pub(super) fn queue(&mut self, seat: RingIndex, table: &mut Table) {
+        if !table.set_queued(seat, true) {
+            self.queued.push_back(seat);
+        }
+    }
+
+    /// Drains the queue as node IDs, because the ring indexes are about to change.
+    pub(super) fn take_queued(&mut self, table: &mut Table) -> Vec<NodeId> {
+        self.take(usize::MAX, table).into_iter().map(|seat| table.id(seat)).collect()
+    }
+
+    fn take(&mut self, count: usize, table: &mut Table) -> Vec<RingIndex> {
+        let taken: Vec<RingIndex> = self.queued.drain(..count.min(self.queued.len())).collect();
+        taken.iter().for_each(|seat| _ = table.set_queued(*seat, false));
+        if self.queued.is_empty() {
+            self.queued.shrink_to(UPDATES_MAX);
+        }
+        taken
+    }
+
+    fn is_empty(&self) -> bool {
+        self.retransmit.is_empty() && !self.has_fresh()
+    }
+
+    /// Returns whether anything other than a retransmission is waiting.
+    fn has_fresh(&self) -> bool {
+        !self.queued.is_empty() || !self.feeds.is_empty() || !self.unsent_challenges.is_empty()
+    }
+
+    /// Returns whether only first sightings are waiting, and the batch is not full.
+    fn can_wait(&self) -> bool {
+        let only_first_sightings = !self.is_urgent && self.retransmit.is_empty();
+        let has_capacity = self.queued.len() < config::UPDATES_PER_ROUND;
+        only_first_sightings
+            && has_capacity
+            && self.feeds.is_empty()
+            && self.unsent_challenges.is_empty()
+    }
+}
+
+impl Liveness {
+    /// Queues an urgent update about a member or about this node.
+    pub(super) fn broadcast(&mut self, node: NodeId) {
+        self.broadcasts.is_urgent = true;
+        self.queue(node);
+    }
+
+    /// Queues a member's row for gossip.
+    pub(super) fn queue(&mut self, node: NodeId) {
+        if let Some(seat) = self.table.ring().index_of(&node) {
+            self.broadcasts.queue(seat, &mut self.table);
+        }
+    }
+
+    /// Schedules the next gossip round. The first update after a quiet period is sent at once; a
+    /// burst is batched.
+    pub(super) fn schedule_gossip(&mut self) {
+        if !self.broadcasts.is_empty() {
+            let gathers = self.overlay.active_view().is_partial && self.broadcasts.can_wait();
+            let pause =
+                if gathers { config::FIRST_SEEN_GOSSIP_INTERVAL } else { config::GOSSIP_INTERVAL };
+            let deadline = self
+                .broadcasts
+                .last_sent
+                .map_or(self.now, |last_sent| self.now.max(last_sent + pause));
+            self.timers.set_no_later_than(deadline, LivenessTimer::Gossip);
+        }
+    }
+
+    pub(super) fn gossip(&mut self) {
+        if self.broadcasts.has_fresh() {
+            self.broadcasts.last_sent = Some(self.now);
+        }
+        self.gossip_updates();
+        self.gossip_challenges();
+        for (node, from) in std::mem::take(&mut self.broadcasts.feeds) {
+            let end = self.table.len().min(from + config::UPDATES_PER_ROUND);
+            let claims: Vec<MemberUpdate> =
+                (from..end).filter_map(|seat| self.table.get(seat)).collect();
+            if self.is_active(&node) {
+                self.send_updates(&[node], &Message::Feed, &claims);
+                self.broadcasts.feeds.extend((end < self.table.len()).then_some((node, end)));
+            }
+        }
+    }
+
+    fn gossip_updates(&mut self) {
+        let mut seats = self.broadcasts.take(config::UPDATES_PER_ROUND, &mut self.table);
+        let is_few = seats.len() <= UPDATES_MAX;
+        let is_retransmitted = is_few && self.broadcasts.is_urgent;
+        let uses_high_fanout =
+            is_few && (self.broadcasts.is_urgent || !self.broadcasts.retransmit.is_empty());
+        let has_verdict = seats.iter().any(|seat| self.table.state(*seat) == State::Down);
+        self.broadcasts.is_urgent &= !self.broadcasts.queued.is_empty();
+        let again =
+            seats.iter().filter(|_| is_retransmitted).map(|seat| self.table.id(*seat)).collect();
+        for node in std::mem::replace(&mut self.broadcasts.retransmit, again) {
+            seats.extend(self.table.ring().index_of(&node).filter(|seat| !seats.contains(seat)));
+        }
+        let claim = |seat: RingIndex| match seat == self.table.me() {
+            true => Some(self.own_update()),
+            false => self.table.get(seat).filter(|claim| claim.state != State::Left),
+        };
+        let claims: Vec<MemberUpdate> = seats.into_iter().filter_map(claim).collect();
+        let fanout = match uses_high_fanout {
+            true if has_verdict && self.table.len() > config::VERDICT_TO_ALL_BEYOND => {
+                ACTIVE_VIEW_MAX
+            }
+            true => config::FANOUT_OF_FEW,
+            false => config::FANOUT_OF_MANY,
+        };
+        let relays = self.overlay.active_view().gossip_targets(fanout, &mut self.rng);
+        self.send_updates(&relays, &Message::Gossip, &claims);
+    }
+
+    fn gossip_challenges(&mut self) {
+        let BroadcastQueue { unsent_challenges, challenged, .. } = &mut self.broadcasts;
+        let nodes =
+            unsent_challenges.drain(..unsent_challenges.len().min(config::UPDATES_PER_ROUND));
+        let down = |(life, _): &(Generation, _)| MemberUpdate {
+            generation: *life,
+            incarnation: 0,
+            state: State::Down,
+        };
+        let claims: Vec<MemberUpdate> =
+            nodes.filter_map(|node| challenged.get(&node).map(down)).collect();
+        if !claims.is_empty() {
+            let relays =
+                self.overlay.active_view().gossip_targets(config::FANOUT_OF_MANY, &mut self.rng);
+            self.send_updates(&relays, &Message::Feed, &claims);
+        }
+    }
+
+    fn send_updates(&mut self, nodes: &[NodeId], message: &Message, claims: &[MemberUpdate]) {
+        for node in nodes {
+            for part in claims.chunks(UPDATES_MAX) {
+                self.send(*node, message.clone(), part.to_vec());
+            }
+        }
+    }
+
+    /// Responds to an announcement with the requested member states.
+    pub(super) fn send_feed(&mut self, node: NodeId, request: FeedRequest) {
+        let active =
+            |claim: &MemberUpdate| claim.state.is_active() && claim.generation.node != node;
+        let claims = match request {
+            FeedRequest::These(nodes) => {
+                nodes.iter().filter_map(|node| self.known_update(node)).filter(active).collect()
+            }
+            FeedRequest::All if self.start_table_transfer(node) => Vec::new(),
+            FeedRequest::All | FeedRequest::Some => {
+                let from = self.rng.random_range(0..self.table.len());
+                let seats = [from].into_iter().chain(self.table.ring().around(from, Side::After));
+                let claims =
+                    seats.take(config::UPDATES_PER_ROUND).filter_map(|it| self.table.get(it));
+                claims.filter(active).take(UPDATES_MAX).collect()
+            }
+        };
+        self.send(node, Message::Feed, claims);
+    }
+
+    /// Starts sending the whole table to a member. Returns `false` if it received the table
+    /// recently, or if too many transfers are running.
+    fn start_table_transfer(&mut self, node: NodeId) -> bool {
+        let (now, feeds) = (self.now, &self.broadcasts.feeds);
+        let has_capacity =
+            feeds.len() < config::TABLES_MAX && feeds.iter().all(|(to, _)| *to != node);
+        let note = self.details_mut(node);
+        let begins =
+            has_capacity && note.table_sent.is_none_or(|fed| now >= fed + config::TABLE_COOLDOWN);
+        if begins {
+            note.table_sent = Some(now);
+            self.broadcasts.feeds.push((node, 0));
+        }
+        begins
+    }
+
+    /// Challenges a generation that a peer's table, rather than recent gossip, lists as down.
+    pub(super) fn challenge(&mut self, life: Generation) {
+        let is_stale = self.known_update(&life.node).is_none_or(|known| known.generation > life);
+        let known = self.broadcasts.challenged.get(&life.node);
+        if is_stale || known.is_some_and(|(known, _)| *known >= life) {
+            return;
+        }
+        if self.broadcasts.unsent_challenges.len() < self.table.len() {
+            self.broadcasts.unsent_challenges.push_back(life.node);
+        }
+        self.broadcasts.challenged.insert(life.node, (life, self.now));
+        self.timers
+            .set_no_later_than(self.now + config::CHALLENGE_TIMEOUT, LivenessTimer::Challenges);
+    }
+
+    /// Probes the challenged members that have not moved to a new generation in time.
+    pub(super) fn check_challenges(&mut self) {
+        let timeout = config::CHALLENGE_TIMEOUT * self.timers.multiplier();
+        for (node, (life, since)) in std::mem::take(&mut self.broadcasts.challenged) {
+            let is_open = |known: MemberUpdate| known.state.is_active() && known.generation <= life;
+            if !self.known_update(&node).is_some_and(is_open) {
+                continue;
+            }
+            if self.now < since + timeout || self.timers.active_probes() >= config::CHECKS_MAX {
+                self.broadcasts.challenged.insert(node, (life, since));
+                self.timers
+                    .set_no_later_than(self.now + config::PROBE_TIMEOUT, LivenessTimer::Challenges);
+            } else {
+                self.start_probing(node, Evidence::Missed);
+            }
+        }
+    }
+}

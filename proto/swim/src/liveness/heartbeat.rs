@@ -1,0 +1,320 @@
+//! Heartbeats: each member sends one to its successor on the ring of IDs.
+//!
+//! One heartbeat monitors both ends. If the sender is dead the receiver misses the heartbeat, and
+//! if the receiver is dead the sender misses the transport's acknowledgement. So each member has
+//! two monitors, at a cost of two packets per interval. Suresh et al., "Stable and Consistent
+//! Membership at Scale with Rapid" (2018), section 4.1, also monitor along rings.
+//!
+//! Neighbours keep their heartbeats out of phase, so that a member's two monitors check it at
+//! different times.
+//!
+//! If adjacent members fail together, each suspicion makes the monitor probe the next two. A gap of
+//! any length is thus found in a logarithmic number of steps.
+//!
+//! A heartbeat also carries two hashes: one of the members that its sender considers alive, and one
+//! of its replica. As long as these match around the ring, no other traffic is needed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
+use peerage_types::token_bucket::TokenBucket;
+use rand::RngExt;
+
+use super::codec::{FeedRequest, Heartbeat, Message};
+use super::timers::{LivenessTimer, ProbeStep};
+use super::{Evidence, Liveness, Outputs, State, config};
+use crate::overlay::Side;
+
+/// The state of heartbeat monitoring.
+#[derive(Debug, Default)]
+pub(super) struct HeartbeatMonitor {
+    /// The member whose heartbeats are expected.
+    expected: Option<NodeId>,
+    /// When that member's heartbeat arrived, if one has since this node sent its own.
+    heartbeat_received: Option<Duration>,
+    /// The token bucket for [`config::PHASE_SHIFT_LIMIT`].
+    shifts: Option<TokenBucket>,
+    /// The members from which a response is awaited, each with its side of the ring and its
+    /// remaining probes.
+    awaited: BTreeMap<NodeId, (Side, u8)>,
+    /// When this node last visited a member of the active view.
+    visited: Duration,
+    /// The hash of this node's replica.
+    replica_hash: u32,
+    /// This node's replica hash and the expected member's, at that member's last heartbeat.
+    last_replica_hashes: (u32, u32),
+    /// Number of consecutive heartbeats in which the expected member's view hash differed.
+    view_mismatches: u32,
+    /// The difference between the two view hashes, and for how many consecutive heartbeats it has
+    /// been the same.
+    difference: (u32, u32),
+}
+
+impl HeartbeatMonitor {
+    /// Stops waiting for a member. Returns its side if it was being awaited.
+    pub(super) fn forget(&mut self, node: NodeId) -> Option<Side> {
+        self.awaited.remove(&node).map(|(side, _)| side)
+    }
+
+    /// Compares the view hashes at a heartbeat. Returns whether to request the sender's table.
+    fn should_request_table(&mut self, own: u32, theirs: u32) -> bool {
+        // A view hash is a sum, so updates that both sides received leave the difference unchanged.
+        let (difference, (before, heartbeats)) = (own.wrapping_sub(theirs), self.difference);
+        let heartbeats = if difference == before { heartbeats.wrapping_add(1) } else { 1 };
+        self.difference = (difference, heartbeats);
+        self.view_mismatches =
+            if difference == 0 { 0 } else { self.view_mismatches.wrapping_add(1) };
+        // A changing difference means that updates are still in transit. A persistent one is
+        // retried with exponential backoff.
+        let lasts = heartbeats > 1 && heartbeats.is_power_of_two();
+        difference != 0
+            && (lasts || self.view_mismatches.is_multiple_of(config::COMPARE_HEARTBEATS_MAX))
+    }
+}
+
+impl Liveness {
+    /// Sets the replica hash that this node's heartbeats carry. [`Outputs::differs`] reports a
+    /// member whose heartbeats carry a different one.
+    pub fn set_replica_hash(&mut self, hash: u32) {
+        self.monitor.replica_hash = hash;
+    }
+
+    /// Reports that the transport acknowledged [`Outputs::beat`] from `node`, with this round-trip
+    /// time.
+    pub fn on_heartbeat_acked(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
+        if self.begin_input(now) && self.is_active(&node) {
+            self.overlay.record_rtt(node, rtt);
+            self.timers.record_probe(node, true);
+            self.details_mut(node).last_heard = Some(self.now);
+            self.on_sign_of_life(node);
+        }
+        self.finish_input()
+    }
+
+    /// Returns the member that this node monitors on one side; see [`config::STARTUP_PERIOD`].
+    fn monitored(&self, side: Side) -> Option<NodeId> {
+        let is_starting = self.now < self.started + config::STARTUP_PERIOD
+            && self.table.count(State::Unknown) > 0;
+        self.overlay
+            .monitored(side)
+            .filter(|node| !is_starting || self.overlay.active_view().contains(node))
+    }
+
+    /// Returns whether this node is one of the two monitors of `node`.
+    pub(super) fn monitors(&self, node: NodeId) -> bool {
+        [Side::After, Side::Before].into_iter().any(|side| self.monitored(side) == Some(node))
+    }
+
+    /// Returns the other monitor of a member that this node monitors.
+    pub(super) fn other_monitor(&self, node: NodeId) -> Option<NodeId> {
+        let side =
+            [Side::After, Side::Before].into_iter().find(|it| self.monitored(*it) == Some(node))?;
+        let mut behind = self.table.ring().around(self.table.index_of(&node)?, side);
+        let seat =
+            behind.find(|it| *it == self.table.me() || self.table.state(*it) == State::Alive)?;
+        (seat != self.table.me()).then(|| self.table.id(seat))
+    }
+
+    /// Schedules the heartbeat timers, and resets them if the neighbours have changed.
+    pub(super) fn schedule_heartbeats(&mut self) {
+        if self.table.len() > 1 && !self.timers.is_set(LivenessTimer::Heartbeat) {
+            // Randomize the phase, so that nodes that start together do not send together.
+            self.timers.set(
+                self.now + config::HEARTBEAT_INTERVAL.mul_f64(self.rng.random()),
+                LivenessTimer::Heartbeat,
+            );
+        }
+        let expected = self.monitored(Side::Before);
+        if std::mem::replace(&mut self.monitor.expected, expected) != expected {
+            self.expect_heartbeat();
+        }
+    }
+
+    fn expect_heartbeat(&mut self) {
+        match self.monitor.expected {
+            Some(node) => {
+                let deadline = self.now
+                    + config::HEARTBEAT_INTERVAL
+                    + self.scaled_timeout(config::HEARTBEAT_GRACE, &node);
+                self.timers.set(deadline, LivenessTimer::HeartbeatDeadline);
+            }
+            None => self.timers.cancel(LivenessTimer::HeartbeatDeadline),
+        }
+    }
+
+    /// Sends the heartbeat, and periodically an extra one to another member of the active view.
+    pub(super) fn send_heartbeat(&mut self) {
+        if self.are_others_starting() {
+            self.timers.assume_slow(config::health_at_start(self.table.len()));
+        }
+        if self.table.len() > 1 {
+            let due = self.next_heartbeat_time();
+            self.timers.set(due, LivenessTimer::Heartbeat);
+        }
+        let (life, incarnation) = (self.generation, self.incarnation);
+        let heartbeat = Heartbeat {
+            generation: life,
+            incarnation,
+            view: self.table.view_hash(&life),
+            replica_hash: self.monitor.replica_hash,
+        };
+        let Some(next) = self.monitored(Side::After) else { return };
+        self.outputs.beat = Some((next, heartbeat.encode()));
+        if self.await_response(next, Side::After) {
+            self.set_direct_probe_timer(next);
+        }
+        if self.now >= self.monitor.visited + config::VISIT_INTERVAL {
+            self.visit(&heartbeat);
+        }
+    }
+
+    /// Returns when the next heartbeat is due: after the usual interval, or sooner to get out of
+    /// phase with the predecessor. See [`config::HEARTBEAT_OFFSET`].
+    fn next_heartbeat_time(&mut self) -> Duration {
+        let in_step = |heard: &Duration| !config::HEARTBEAT_OFFSET.contains(&(self.now - *heard));
+        let shifts = self
+            .monitor
+            .shifts
+            .get_or_insert(TokenBucket::full(config::PHASE_SHIFT_LIMIT, self.now));
+        shifts.refill(config::PHASE_SHIFT_LIMIT, self.now);
+        let Some(heard) =
+            self.monitor.heartbeat_received.take().filter(|it| in_step(it) && shifts.take())
+        else {
+            return self.now + config::HEARTBEAT_INTERVAL;
+        };
+        // The offset is random. Otherwise the successor would have to shift too, and so on around
+        // the ring forever.
+        let due = heard + self.rng.random_range(config::HEARTBEAT_OFFSET);
+        if due > self.now { due } else { self.now.max(due + config::HEARTBEAT_INTERVAL) }
+    }
+
+    /// Sends a heartbeat to the member of the active view that has been idle longest, so that the
+    /// transport tests the path to it.
+    fn visit(&mut self, heartbeat: &Heartbeat) {
+        let watched = [Side::After, Side::Before].map(|side| self.overlay.monitored(side));
+        let others =
+            self.overlay.active_view().alive.iter().filter(|it| !watched.contains(&Some(**it)));
+        let spoken =
+            |node: &&NodeId| self.details.get(node).and_then(|it| it.last_heard.max(it.visited));
+        if let Some(node) = others.min_by_key(spoken).copied() {
+            self.details_mut(node).visited = Some(self.now);
+            self.outputs.send.push((node, heartbeat.encode()));
+        }
+        self.monitor.visited = self.now;
+    }
+
+    /// Handles a missed heartbeat from the predecessor.
+    pub(super) fn on_missed_heartbeat(&mut self) {
+        self.monitor.expected = self.monitored(Side::Before);
+        self.expect_heartbeat();
+        if let Some(node) =
+            self.monitor.expected.filter(|node| self.await_response(*node, Side::Before))
+        {
+            self.probe_monitored(node);
+        }
+    }
+
+    /// Starts waiting for a response from a member. Returns `false` if it is already awaited.
+    fn await_response(&mut self, node: NodeId, side: Side) -> bool {
+        let is_new = !self.monitor.awaited.contains_key(&node);
+        self.monitor.awaited.entry(node).or_insert((side, config::DIRECT_PROBES));
+        is_new
+    }
+
+    /// Probes a silent member directly, or starts indirect probing once the direct probes are used
+    /// up.
+    pub(super) fn probe_monitored(&mut self, node: NodeId) {
+        match self.monitor.awaited.get_mut(&node) {
+            None => {}
+            Some((_, 0)) => self.start_probing(node, Evidence::Missed),
+            Some((_, asks_left)) => {
+                *asks_left -= 1;
+                self.ping(node);
+                self.set_direct_probe_timer(node);
+            }
+        }
+    }
+
+    fn set_direct_probe_timer(&mut self, node: NodeId) {
+        // A member with no measured round-trip time may be far away, and needs a handshake first.
+        let wait = if self.rtt(&node).is_some() {
+            config::DIRECT_PROBE_TIMEOUT
+        } else {
+            config::PROBE_TIMEOUT
+        };
+        self.set_member_timer(node, ProbeStep::ProbeMonitored, wait);
+    }
+
+    /// Probes the next two members on `side`, after a monitored member there was suspected.
+    pub(super) fn probe_next_neighbours(&mut self, side: Side) {
+        let capacity = config::AWAITED_MAX.saturating_sub(self.monitor.awaited.len());
+        let seats = self.table.ring().around(self.table.me(), side);
+        let alive = seats.filter(|seat| self.table.state(*seat) == State::Alive);
+        let free =
+            alive.map(|it| self.table.id(it)).filter(|it| !self.monitor.awaited.contains_key(it));
+        for node in free.take(capacity.min(2)).collect::<Vec<_>>() {
+            self.await_response(node, side);
+            self.probe_monitored(node);
+        }
+    }
+
+    /// Records a sign of life from a member. Any datagram counts.
+    pub(super) fn on_sign_of_life(&mut self, node: NodeId) {
+        if self.monitor.forget(node).is_some() {
+            self.timers.cancel_all(node, &[ProbeStep::ProbeMonitored]);
+            if self.details_mut(node).evidence == Some(Evidence::Missed) {
+                self.stop_probing(node);
+            }
+        }
+    }
+
+    /// Resets the heartbeat deadline and compares the sender's hashes with ours. A single mismatch
+    /// is ignored, because updates may be in transit.
+    pub(super) fn handle_heartbeat(&mut self, heartbeat: &Heartbeat) {
+        let (node, hashes) =
+            (heartbeat.generation.node, (self.monitor.replica_hash, heartbeat.replica_hash));
+        let is_expected = self.monitor.expected == Some(node);
+        // Only a heartbeat predicts the next one. Other datagrams must not postpone the deadline.
+        if is_expected {
+            self.monitor.heartbeat_received = Some(self.now);
+            self.expect_heartbeat();
+        }
+        let lasts = !is_expected
+            || std::mem::replace(&mut self.monitor.last_replica_hashes, hashes) == hashes;
+        if hashes.0 != hashes.1 && lasts {
+            self.outputs.differs = Some(node);
+        }
+        if !is_expected || self.table.count(State::Unknown) > 0 {
+            return;
+        }
+        if self.monitor.should_request_table(self.table.view_hash(&self.generation), heartbeat.view)
+        {
+            self.send(node, Message::Announce(FeedRequest::All), Vec::new());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns at which of 70 heartbeats a table is requested, given the two view hashes at each.
+    fn table_requests(views: impl Fn(u32) -> (u32, u32)) -> Vec<u32> {
+        let mut watch = HeartbeatMonitor::default();
+        (1..=70)
+            .filter(|heartbeat| {
+                watch.should_request_table(views(*heartbeat).0, views(*heartbeat).1)
+            })
+            .collect()
+    }
+
+    #[test]
+    fn table_requests_back_off_and_ignore_changing_views() {
+        assert_eq!(table_requests(|heartbeat| (heartbeat, heartbeat)), [0; 0]);
+        assert_eq!(table_requests(|heartbeat| (heartbeat, heartbeat + 1)), [2, 4, 8, 16, 32, 64]);
+        assert_eq!(table_requests(|heartbeat| (heartbeat, 0)), [32, 64]);
+        assert_eq!(table_requests(|heartbeat| (heartbeat.min(60), 0)), [32, 61, 63, 64, 67]);
+    }
+}

@@ -1,0 +1,272 @@
+//! Inbound message handling: validates datagrams, applies their member updates, and responds.
+
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
+use peerage_types::token_bucket::TokenBucket;
+
+use super::codec::{Datagram, HEARTBEAT, Heartbeat, LEAVE, Message};
+use super::identity::{Generation, Incarnation, MemberUpdate};
+use super::suspicion::REFUSED_PROBE;
+use super::table::MemberDetails;
+use super::transition::Cause;
+use super::{Evidence, Liveness, LivenessError, Outputs, State, config};
+use crate::overlay::RingIndex;
+
+impl Liveness {
+    /// Handles a datagram from the authenticated peer `from`.
+    ///
+    /// # Errors
+    /// [`Refused`] if the datagram is rejected, which changes nothing. No input causes a panic.
+    pub fn on_datagram(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        datagram: &[u8],
+    ) -> Result<Outputs, LivenessError> {
+        if self.begin_input(now) {
+            match datagram.first() {
+                Some(&LEAVE) => self.handle_leave(from, datagram)?,
+                Some(&HEARTBEAT) => {
+                    let heartbeat =
+                        Heartbeat::parse(from, datagram).map_err(|_| LivenessError::Malformed)?;
+                    self.require_member(&heartbeat.generation)?;
+                    if self.accept_sender(heartbeat.generation, heartbeat.incarnation, None) {
+                        self.handle_heartbeat(&heartbeat);
+                    }
+                }
+                _ => self.handle_message(
+                    from,
+                    Datagram::parse(datagram).map_err(|_| LivenessError::Malformed)?,
+                )?,
+            }
+        }
+        Ok(self.finish_input())
+    }
+
+    fn require_member(&self, life: &Generation) -> Result<(), LivenessError> {
+        self.table
+            .index_of(&life.node)
+            .filter(|_| life.is_credible(self.wall_ms))
+            .map(drop)
+            .ok_or(LivenessError::Stranger)
+    }
+
+    fn handle_message(&mut self, from: NodeId, datagram: Datagram) -> Result<(), LivenessError> {
+        let Datagram { src, incarnation, dst, message, updates: claims } = datagram;
+        if src.node != from || dst.node != self.generation.node {
+            return Err(LivenessError::Misattributed);
+        }
+        self.require_member(&src)?;
+        if let Message::PingReq(about, _)
+        | Message::IndirectPing(about, _)
+        | Message::IndirectAck(about, _)
+        | Message::ForwardedAck(about, _) = &message
+        {
+            self.table.index_of(&about.node).ok_or(LivenessError::Stranger)?;
+        }
+
+        self.advance_past(&dst);
+        if message == Message::TurnUndead && dst == self.generation {
+            self.renew();
+        }
+        if !self.accept_sender(src, incarnation, Some(&message)) {
+            return Ok(());
+        }
+        if message == Message::Feed {
+            self.send_corrections(from, &claims);
+        }
+        for claim in claims {
+            self.handle_update(from, claim, message == Message::Feed);
+        }
+        // The peer does not know our current generation, and may be about to declare us down. Any
+        // response corrects that.
+        let answers_peer = matches!(message, Message::Ping(_) | Message::Announce(_));
+        if dst != self.generation && !answers_peer && message != Message::Feed {
+            self.send(from, Message::Feed, Vec::new());
+        }
+        self.respond(src, message);
+        Ok(())
+    }
+
+    /// Records that a member sent a message, and returns whether to process it. A generation that
+    /// is down or outdated is only informed of that.
+    fn accept_sender(
+        &mut self,
+        life: Generation,
+        incarnation: Incarnation,
+        message: Option<&Message>,
+    ) -> bool {
+        let (node, now) = (life.node, self.now);
+        // A peer that considered us down announces itself or says so. A newly started peer also
+        // announces itself, but has a new generation.
+        let missed_us = matches!(message, Some(Message::Announce(_) | Message::TurnUndead));
+        let missed_us =
+            missed_us && self.known_update(&node).is_some_and(|it| !it.state.is_active());
+        let note = self.details_mut(node);
+        (note.last_heard, note.through, note.attempts) = (Some(now), None, None);
+        note.missed_us |= missed_us;
+        self.apply(
+            MemberUpdate { generation: life, incarnation, state: State::Alive },
+            Cause::ReportedBy(node),
+        );
+        match self.known_update(&node) {
+            // The response is addressed to the later generation, which makes a rolled-back node
+            // advance past it.
+            Some(known) if known.generation > life && message == Some(&Message::Feed) => {}
+            Some(known) if known.generation > life => self.send(node, Message::Feed, Vec::new()),
+            Some(known) if !known.state.is_active() => {
+                self.send(node, Message::TurnUndead, Vec::new());
+            }
+            _ => {
+                self.on_sign_of_life(node);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Informs a peer which of the members that it considers alive are down here. Its own ring
+    /// predecessor may not know of them.
+    fn send_corrections(&mut self, peer: NodeId, claims: &[MemberUpdate]) {
+        let is_down = |claim: &MemberUpdate| {
+            let known =
+                self.known_update(&claim.generation.node).filter(|_| claim.state.is_active());
+            known.filter(|known| known.generation >= claim.generation && !known.state.is_active())
+        };
+        let down: Vec<MemberUpdate> = claims.iter().filter_map(is_down).collect();
+        if !down.is_empty() {
+            self.send(peer, Message::Feed, down);
+        }
+    }
+
+    /// Returns whether to forward a message from `from` to `to`. This is rate-limited unless `to`
+    /// is in the active view, because it may need a handshake.
+    fn may_forward(&mut self, from: NodeId, to: NodeId) -> bool {
+        let now = self.now;
+        self.overlay.active_view().contains(&to) || {
+            let left = self
+                .details_mut(from)
+                .forward_limiter
+                .get_or_insert(TokenBucket::full(config::FORWARD_RATE_LIMIT, now));
+            left.refill(config::FORWARD_RATE_LIMIT, now);
+            left.take()
+        }
+    }
+
+    fn respond(&mut self, src: Generation, message: Message) {
+        if let Message::PingReq(target, REFUSED_PROBE) = &message {
+            self.details_mut(target.node).refusal_reported = Some(self.now);
+        }
+        if let Message::PingReq(to, _) | Message::IndirectAck(to, _) = &message
+            && !self.may_forward(src.node, to.node)
+        {
+            return;
+        }
+        let mut send = |to: Generation, message| self.send(to.node, message, Vec::new());
+        match message {
+            Message::Ping(number) => send(src, Message::Ack(number)),
+            Message::PingReq(target, number) => send(target, Message::IndirectPing(src, number)),
+            Message::IndirectPing(origin, number) => {
+                send(src, Message::IndirectAck(origin, number));
+            }
+            Message::IndirectAck(origin, number) => {
+                send(origin, Message::ForwardedAck(src, number));
+            }
+            Message::Ack(_) => self.on_probe_ack(src.node),
+            Message::ForwardedAck(target, _) => {
+                let now = self.now;
+                let note = self.details_mut(target.node);
+                if note.last_heard.is_none_or(|heard| heard + config::PROBE_TIMEOUT < now) {
+                    note.through = Some(src.node);
+                }
+                note.attempts = None;
+                self.on_probe_ack(target.node);
+            }
+            Message::Announce(request) => self.send_feed(src.node, request),
+            Message::Feed | Message::Gossip | Message::TurnUndead => {}
+        }
+    }
+
+    /// Applies a member update from the peer `from`. `is_old` means that it is a table entry and
+    /// not recent gossip.
+    ///
+    /// A down report is accepted only once the member has been suspect for about the suspicion
+    /// timeout, because the accuser gossips the suspicion first and the member needs time to refute
+    /// it. This node verifies an earlier report itself. So no single member can get a responsive
+    /// member declared down.
+    fn handle_update(&mut self, from: NodeId, claim: MemberUpdate, is_old: bool) {
+        let (node, cause) = (claim.generation.node, Cause::ReportedBy(from));
+        if node == self.generation.node {
+            return self.refute(claim);
+        }
+        if !claim.generation.is_credible(self.wall_ms) {
+            return;
+        }
+        let Some(seat) = self.table.index_of(&node) else {
+            return self.buffer_early_update(from, claim);
+        };
+        if claim.state.is_active() {
+            self.apply(claim, cause);
+            return;
+        }
+        let is_active = self.table.state(seat).is_active();
+        if is_old || claim.state == State::Left {
+            if is_active {
+                self.challenge(claim.generation);
+            }
+        } else if !is_active || self.had_time_to_refute(from, seat, &claim) {
+            self.apply(claim, cause);
+        } else {
+            self.apply(claim.with_state(State::Suspect), cause);
+            if self.table.get(seat) == Some(claim.with_state(State::Suspect)) {
+                self.on_premature_verdict(from, node);
+            }
+        }
+    }
+
+    /// Remembers that a node is alive although it is not in the roster, since its admission may be
+    /// in transit. A later update can cancel this.
+    fn buffer_early_update(&mut self, from: NodeId, claim: MemberUpdate) {
+        let is_of_node = |known: &MemberUpdate| known.generation.node == claim.generation.node;
+        self.early_updates.retain(|(heard, _, known)| {
+            self.now < *heard + config::EARLY_TTL && !(is_of_node(known) && claim.overrides(known))
+        });
+        if claim.state == State::Alive
+            && !self.early_updates.iter().any(|(.., known)| is_of_node(known))
+        {
+            self.early_updates.truncate(config::EARLY_MAX - 1);
+            self.early_updates.push_front((self.now, from, claim));
+        }
+    }
+
+    /// Applies the buffered updates about members that have since joined the roster.
+    pub(super) fn apply_early_updates(&mut self) {
+        for (heard, from, claim) in std::mem::take(&mut self.early_updates) {
+            if self.table.index_of(&claim.generation.node).is_none() {
+                self.early_updates.push_back((heard, from, claim));
+            } else if self.now < heard + config::EARLY_TTL && self.table.index_of(&from).is_some() {
+                self.apply(claim, Cause::ReportedBy(from));
+            }
+        }
+    }
+
+    /// Returns whether the member has been suspect long enough to have refuted this down report
+    /// from `from`.
+    ///
+    /// The time is short if its port refuses this node too and no indirect response has come. It is
+    /// also short for a second peer's report, unless the member has just responded to this node.
+    fn had_time_to_refute(&self, from: NodeId, seat: RingIndex, verdict: &MemberUpdate) -> bool {
+        let node = verdict.generation.node;
+        let is_second = |note: &MemberDetails| {
+            note.first_down_reporter.is_some_and(|first| first != from)
+                && self.now >= note.trusted_until
+        };
+        let refutation_time = match self.details.get(&node) {
+            Some(note) if note.evidence == Some(Evidence::Refused) => config::REFUTATION_MIN,
+            Some(note) if is_second(note) => self.response_timeout(config::REFUTATION_MIN, &node),
+            _ => config::gossip_refutation_time(self.table.len()),
+        };
+        self.table.get(seat) == Some(verdict.with_state(State::Suspect))
+            && self.now >= self.table.since(seat) + refutation_time
+    }
+}

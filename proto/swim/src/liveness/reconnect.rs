@@ -1,0 +1,222 @@
+//! Reconnection: absent members are contacted forever at a bounded rate, so that every partition
+//! heals.
+//!
+//! Of the members that it has not seen yet, a node contacts only those in its active view. It
+//! learns about the rest from their tables and, once it has seen most members, by querying the
+//! missing ones by ID. A node that reaches no member for a few seconds goes through the whole
+//! roster.
+
+use std::time::Duration;
+
+use peerage_types::id::NodeId;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::codec::{FeedRequest, Message, UPDATES_MAX};
+use super::timers::LivenessTimer;
+use super::{Liveness, State, StateReason, config};
+use crate::overlay::{DIALLED_WITHIN, RingIndex, Side, dials_first};
+
+/// Progress of the attempts to reach unseen and absent members.
+#[derive(Debug, Default)]
+pub(super) struct ReconnectState {
+    /// Round-robin cursors for the active view and (below) for absent members. Each node starts
+    /// after its own ID, so that different nodes contact different members.
+    last_kept: Option<NodeId>,
+    last_away: Option<NodeId>,
+    /// Round-robin cursor for the unseen members that are queried by ID.
+    last_named: Option<NodeId>,
+    /// When absent members are contacted next.
+    away_due: Duration,
+    /// When a member last went away or came back.
+    last_churn: Duration,
+    /// The number of table requests since the roster changed, and the earliest time for the next.
+    tables: (u32, Duration),
+    /// When this node last saw a member of its initial roster for the first time.
+    pub(super) last_first_seen: Option<Duration>,
+}
+
+impl ReconnectState {
+    /// Records that a member went away or came back, so others may follow.
+    pub(super) fn record_churn(&mut self, now: Duration) {
+        self.last_churn = now;
+        self.away_due = self.away_due.min(now + config::SEEK_AWAY);
+    }
+}
+
+impl Liveness {
+    /// Starts looking for unseen members after a roster change.
+    pub(super) fn start_discovery(&mut self) {
+        if self.table.count(State::Unknown) > 0 {
+            self.reconnect.tables.0 = 0;
+            self.reconnect.away_due = self.reconnect.away_due.max(self.now + config::SEEK_AWAY);
+            self.timers.set_no_later_than(self.now, LivenessTimer::Reconnect);
+            self.timers.set_no_later_than(
+                self.now + config::unknown_timeout(self.table.len()),
+                LivenessTimer::ExpireUnknown,
+            );
+        }
+    }
+
+    /// Returns whether other members appear to be starting too: some are unseen, and one appeared
+    /// recently. Their hosts are then busy, so this node keeps its longer startup timeouts.
+    pub(super) fn are_others_starting(&self) -> bool {
+        self.table.count(State::Unknown) > 0
+            && self
+                .reconnect
+                .last_first_seen
+                .is_some_and(|met| self.now < met + config::UNKNOWN_TIMEOUT)
+            && self.now < self.started + config::STARTUP_SLOWDOWN_MAX
+    }
+
+    /// Contacts absent members immediately. This node was considered down, so the members that it
+    /// considers down may be reachable again too.
+    pub(super) fn reconnect_now(&mut self) {
+        self.reconnect.away_due = self.now;
+    }
+
+    pub(super) fn schedule_reconnect(&mut self) {
+        if self.table.count(State::Unknown) > 0 {
+            let wait = config::SEEK_UNKNOWN * self.timers.multiplier();
+            self.timers.set_no_later_than(self.now + wait, LivenessTimer::Reconnect);
+            // Request the next table on time, even if the regular rounds are far apart.
+            if self.reconnect.tables.1 > self.now {
+                self.timers.set_no_later_than(self.reconnect.tables.1, LivenessTimer::Reconnect);
+            }
+        } else if self.absent_count() > 0 {
+            self.timers
+                .set_no_later_than(self.reconnect.away_due.max(self.now), LivenessTimer::Reconnect);
+        }
+    }
+
+    pub(super) fn run_reconnect(&mut self) {
+        if self.table.count(State::Unknown) > 0 {
+            self.contact_unseen();
+            self.query_unseen();
+        }
+        if self.now >= self.reconnect.away_due {
+            let lately = self.now < self.reconnect.last_churn + config::LONG_AWAY;
+            let wait = if lately { config::SEEK_AWAY } else { config::SEEK_LONG_AWAY };
+            self.reconnect.away_due = self.now + wait;
+            self.contact_absent();
+        }
+    }
+
+    pub(super) fn announce_to(&mut self, node: NodeId) {
+        self.send(node, Message::Announce(FeedRequest::Some), Vec::new());
+    }
+
+    fn absent_count(&self) -> usize {
+        self.table.count(State::Down) + self.table.count(State::Left)
+    }
+
+    /// Contacts a few unseen members of the active view, in rotation.
+    fn contact_unseen(&mut self) {
+        let (kept, last) = (&self.overlay.active_view().members, self.reconnect.last_kept);
+        let turn = kept.partition_point(|node| *node <= last.unwrap_or(self.generation.node));
+        let unmet = kept[turn..].iter().chain(&kept[..turn]).filter(|it| self.should_contact(it));
+        for node in unmet.take(config::SEEK_FANOUT).copied().collect::<Vec<_>>() {
+            self.reconnect.last_kept = Some(node);
+            self.announce_to(node);
+        }
+    }
+
+    /// Returns whether this node should contact an unseen member of its active view. That opens a
+    /// connection, so with a partial view it first waits if the other side is meant to dial.
+    fn should_contact(&self, node: &NodeId) -> bool {
+        let Some(seat) = self.table.index_of(node) else { return false };
+        let waits = self.overlay.active_view().is_partial
+            && !dials_first(self.generation.node, *node)
+            && self.was_added_within(seat, DIALLED_WITHIN);
+        self.table.get(seat).is_none() && !waits
+    }
+
+    /// Returns whether an unseen member joined the roster less than `time` ago, scaled by the local
+    /// health multiplier.
+    fn was_added_within(&self, seat: RingIndex, time: Duration) -> bool {
+        self.now < self.table.since(seat) + time * self.timers.multiplier()
+    }
+
+    /// Contacts a few absent members, in rotation. If many nodes look for few members, each does so
+    /// less often.
+    fn contact_absent(&mut self) {
+        let alive = self.table.count(State::Alive);
+        // On a slow host the first handshakes take seconds, and more dials would only delay them.
+        let has_waited = self.now >= self.started + config::SEEK_AWAY * self.timers.multiplier();
+        let unmet = if alive == 0 && has_waited { self.table.count(State::Unknown) } else { 0 };
+        let share = ((self.absent_count() + unmet) * config::SEEKERS) as f64 / (alive + 1) as f64;
+        let count = ((share + self.rng.random::<f64>()) as usize).min(config::SEEK_FANOUT);
+        let is_sought = |seat: &RingIndex| match self.table.state(*seat) {
+            State::Down | State::Left => true,
+            State::Unknown => unmet > 0,
+            State::Alive | State::Suspect => false,
+        };
+        let seats = self.round_robin(self.reconnect.last_away).filter(is_sought);
+        for node in seats.take(count).map(|seat| self.table.id(seat)).collect::<Vec<_>>() {
+            self.reconnect.last_away = Some(node);
+            self.announce_to(node);
+        }
+    }
+
+    /// Queries a live member about the members that have not been seen yet.
+    fn query_unseen(&mut self) {
+        let kept = self.overlay.active_view();
+        let Some(node) = kept.alive.choose(&mut self.rng).copied().or(kept.next) else { return };
+        let ((asked, due), unknown) = (self.reconnect.tables, self.table.count(State::Unknown));
+        if unknown > UPDATES_MAX && self.now >= due {
+            self.reconnect.tables =
+                (asked + 1, self.now + config::TABLE_REQUEST_BACKOFF.wait(asked));
+            self.send(node, Message::Announce(FeedRequest::All), Vec::new());
+        } else if unknown > UPDATES_MAX.max(self.table.len() / 2) {
+            self.announce_to(node);
+        } else {
+            self.query_unseen_by_id(node);
+        }
+    }
+
+    /// Queries `node` for unseen members by ID, in rotation. Once most members are known, a random
+    /// part of its table would rarely contain the rest.
+    fn query_unseen_by_id(&mut self, node: NodeId) {
+        let has_just_joined = |seat| {
+            self.table.since(seat) > self.started
+                && self.was_added_within(seat, config::NEW_MEMBER_QUERY_DELAY)
+        };
+        let is_sought =
+            |seat: &RingIndex| self.table.state(*seat) == State::Unknown && !has_just_joined(*seat);
+        let seats = self.round_robin(self.reconnect.last_named).filter(is_sought);
+        let nodes =
+            Vec::from_iter(seats.take(config::QUERIED_BY_ID_MAX).map(|seat| self.table.id(seat)));
+        self.reconnect.last_named = nodes.last().copied();
+        for part in nodes.chunks(UPDATES_MAX) {
+            self.send(node, Message::Announce(FeedRequest::These(part.to_vec())), Vec::new());
+        }
+    }
+
+    /// Iterates once around the ring over all other members, starting after `last`.
+    fn round_robin(&self, last: Option<NodeId>) -> impl Iterator<Item = RingIndex> {
+        let me = self.table.me();
+        let from = last.and_then(|node| self.table.index_of(&node)).unwrap_or(me);
+        self.table.ring().around(from, Side::After).chain([from]).filter(move |seat| *seat != me)
+    }
+
+    fn unknown_members(&self) -> impl Iterator<Item = RingIndex> {
+        self.table.others().filter(|seat| self.table.state(*seat) == State::Unknown)
+    }
+
+    /// Declares down the members that were not seen in time. They get longer if this host is slow.
+    pub(super) fn expire_unknown(&mut self) {
+        let timeout = config::unknown_timeout(self.table.len()) * self.timers.multiplier();
+        for seat in self.unknown_members().collect::<Vec<_>>() {
+            let deadline = self.table.since(seat) + timeout;
+            if self.now < deadline {
+                // The timeout may shrink after the next heartbeat.
+                self.timers.set_no_later_than(
+                    deadline.min(self.now + config::HEARTBEAT_INTERVAL),
+                    LivenessTimer::ExpireUnknown,
+                );
+            } else {
+                self.set_unseen_state(seat, State::Down, StateReason::NeverHeard);
+            }
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! Member status: the state, and a reason that an operator can act on.
+
+use std::fmt;
+use std::time::Duration;
+
+use peerage_types::id::NodeId;
+use peerage_types::time::HumanDuration;
+
+/// The liveness state of a member, as seen by this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum State {
+    /// In the roster but not seen yet. This lasts up to three seconds, or longer with hundreds of
+    /// members.
+    Unknown,
+    /// Responds directly or through another member.
+    Alive,
+    /// Did not respond, and will be declared down unless it refutes the suspicion.
+    Suspect,
+    /// Responds neither to this node nor to others.
+    Down,
+    /// Sent a leave message because its agent was stopped.
+    Left,
+}
+
+impl State {
+    /// Returns whether the member is alive or only suspect.
+    pub fn is_active(self) -> bool {
+        matches!(self, Self::Alive | Self::Suspect)
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unknown => "unknown",
+            Self::Alive => "alive",
+            Self::Suspect => "suspect",
+            Self::Down => "down",
+            Self::Left => "left",
+        })
+    }
+}
+
+/// Evidence that a member has failed, from weakest to strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Evidence {
+    /// It did not respond to the member that monitors it.
+    Missed,
+    /// A dial timed out or the connection broke. This is a form of silence, so the member gets as
+    /// long to refute as after a missed heartbeat.
+    Unreachable,
+    /// Its host reported that nothing is listening on its port.
+    Refused,
+}
+
+/// The unanswered probes since a member was last heard from.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ProbeAttempts {
+    /// The number of direct probes.
+    pub probes: u32,
+    /// The time that the probes spanned.
+    pub over: Duration,
+    /// The members asked for an indirect probe, at most six.
+    pub through: Vec<NodeId>,
+}
+
+/// How an absent member came back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecoveryKind {
+    /// Its agent restarted, with or without its host.
+    Restarted,
+    /// Its agent kept running and considered this node down, so the network had failed.
+    CutOff,
+    /// Its agent kept running, so either the network failed or the host stalled.
+    SameBoot,
+}
+
+/// The reason for a member's current state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StateReason {
+    /// It was just added to the roster.
+    Taught,
+    /// It was seen for the first time.
+    Met,
+    /// It responded after being suspected.
+    Answered,
+    /// It came back after an absence.
+    Back {
+        /// How long it was away; zero if it was back before its absence was detected.
+        after: Duration,
+        /// How it came back.
+        how: RecoveryKind,
+    },
+    /// It responded neither to direct nor to indirect probes.
+    NoAnswer {
+        /// The unanswered probes.
+        tried: ProbeAttempts,
+    },
+    /// Another member reported it as suspect or down.
+    Told {
+        /// The member that sent the report, which may itself have forwarded it.
+        by: NodeId,
+        /// Time since this node last heard from it; `None` if the two had not communicated
+        /// recently.
+        silent: Option<Duration>,
+    },
+    /// Its host reported that nothing is listening on its port, and it did not respond to probes.
+    Refused {
+        /// The unanswered probes.
+        tried: ProbeAttempts,
+    },
+    /// It sent a leave message.
+    Goodbye,
+    /// It has not been seen since this agent started.
+    NeverHeard,
+}
+
+impl StateReason {
+    /// Describes the reason for an operator. `name` gives the display name of a node.
+    pub fn describe(&self, name: impl Fn(&NodeId) -> String) -> String {
+        match self {
+            Self::Taught => "newly in the roster".into(),
+            Self::Met => "heard of for the first time".into(),
+            Self::Answered => "answered".into(),
+            Self::Back { after, how } => {
+                let how = match how {
+                    RecoveryKind::Restarted => "its agent restarted",
+                    RecoveryKind::CutOff => {
+                        "same boot, so the network failed, not the host: it had missed this node, too"
+                    }
+                    RecoveryKind::SameBoot => {
+                        "same boot, so the network failed or the host stood still"
+                    }
+                };
+                if after.is_zero() {
+                    format!("back before it was missed: {how}")
+                } else {
+                    format!("back after {}: {how}", HumanDuration(*after))
+                }
+            }
+            Self::NoAnswer { tried } => tried.describe(name),
+            Self::Told { by, silent: Some(silent) } => {
+                format!("found by {}; not heard from here for {}", name(by), HumanDuration(*silent))
+            }
+            Self::Told { by, silent: None } => {
+                format!("found by {}", name(by))
+            }
+            Self::Refused { tried } => format!("its port refused, and {}", tried.describe(name)),
+            Self::Goodbye => "shut down gracefully".into(),
+            Self::NeverHeard => "not heard from since this agent started".into(),
+        }
+    }
+}
+
+impl fmt::Display for StateReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe(|node| node.short()))
+    }
+}
+
+impl ProbeAttempts {
+    fn describe(&self, name: impl Fn(&NodeId) -> String) -> String {
+        let mut message = match self.probes {
+            0 => "no answer".to_owned(),
+            1 => format!("no answer to a probe over {}", HumanDuration(self.over)),
+            probes => format!("no answer to {probes} probes over {}", HumanDuration(self.over)),
+        };
+        if !self.through.is_empty() {
+            let through: Vec<String> = self.through.iter().map(name).collect();
+            message += &format!(", nor through {}", through.join(", "));
+        }
+        message
+    }
+}
+
+/// The current status of a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberStatus {
+    /// The liveness state.
+    pub state: State,
+    /// When it entered this state, on the [`peerage_types::time::Now::mono`] clock.
+    pub since: Duration,
+    /// The reason for this state.
+    pub why: StateReason,
+    /// The boot number of its latest known generation; `None` if it has not been seen yet.
+    pub boot: Option<u64>,
+    /// Whether it was alive at any time since this agent started.
+    pub was_alive: bool,
+    /// When it was last heard from directly, on the [`peerage_types::time::Now::mono`] clock. Only
+    /// the two monitored members are heard from continuously.
+    pub heard: Option<Duration>,
+    /// The member through which it responds, while it does not respond directly.
+    pub through: Option<NodeId>,
+}
+
+/// A change in a member's liveness state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LivenessEvent {
+    /// The member.
+    pub node: NodeId,
+    /// The previous state. Equals `to` if the node restarted before its absence was detected.
+    pub from: State,
+    /// The new state.
+    pub to: State,
+    /// The reason for the change.
+    pub why: StateReason,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reasons_are_described_in_plain_text() {
+        let name = |node: &NodeId| format!("pve-{}", node.as_bytes()[0]);
+        let node = |n| NodeId([n; 32]);
+        let over = Duration::from_millis(2_140);
+        let tried = ProbeAttempts { probes: 3, over, through: vec![node(1), node(4), node(5)] };
+        for (why, message) in [
+            (
+                StateReason::NoAnswer { tried: tried.clone() },
+                "no answer to 3 probes over 2.1 s, nor through pve-1, pve-4, pve-5",
+            ),
+            (
+                StateReason::Refused { tried: ProbeAttempts { through: vec![], ..tried } },
+                "its port refused, and no answer to 3 probes over 2.1 s",
+            ),
+            (StateReason::NoAnswer { tried: ProbeAttempts::default() }, "no answer"),
+            (
+                StateReason::Told { by: node(2), silent: Some(over) },
+                "found by pve-2; not heard from here for 2.1 s",
+            ),
+            (
+                StateReason::Back {
+                    after: Duration::from_millis(41_200),
+                    how: RecoveryKind::CutOff,
+                },
+                "back after 41 s: same boot, so the network failed, not the host: it had missed \
+                 this node, too",
+            ),
+            (
+                StateReason::Back { after: Duration::ZERO, how: RecoveryKind::Restarted },
+                "back before it was missed: its agent restarted",
+            ),
+        ] {
+            assert_eq!(why.describe(name), message);
+        }
+        let reported = StateReason::Told { by: node(0xab), silent: None };
+        assert_eq!(reported.to_string(), "found by abababab");
+    }
+}

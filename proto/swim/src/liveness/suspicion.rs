@@ -1,0 +1,289 @@
+//! Probing and suspicion: the path from evidence of a failure to declaring a member down.
+//!
+//! A missed heartbeat may be a lost packet. A refused port may be caused by a restarting agent, a
+//! firewall between two hosts, or a forged packet. So this node first probes the member, repeatedly
+//! and also through others, without gossiping anything. Only a member that does not respond is
+//! suspected. It is notified, and declared down unless it refutes the suspicion in time. That
+//! timeout is shorter after a refusal than after silence, and shortest if two members were refused.
+//!
+//! Further evidence against a member that responds is ignored for a while, so an attacker can cause
+//! nothing more than probes.
+
+use std::time::Duration;
+
+use peerage_types::id::NodeId;
+use peerage_types::time::Now;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::codec::Message;
+use super::config::RefusalTimeouts;
+use super::timers::{LivenessTimer, ProbeStep};
+use super::transition::Cause;
+use super::{Evidence, Liveness, Outputs, ProbeAttempts, State, config};
+
+/// The probe number that this node uses. Responses are matched by member, not by number.
+const ANY_PROBE: u8 = 0;
+
+/// The probe number that informs a helper that the member's port refused the sender.
+pub(super) const REFUSED_PROBE: u8 = 255;
+
+impl Liveness {
+    /// Reports evidence that `node` has failed.
+    ///
+    /// The member is probed immediately, directly and indirectly. If it does not respond it is
+    /// suspected, and declared down unless it refutes: 0.2 s after a refusal, or 0.1 s if a second
+    /// member was refused too.
+    pub fn on_evidence(&mut self, now: Now, node: NodeId, evidence: Evidence) -> Outputs {
+        if self.begin_input(now) {
+            if evidence == Evidence::Unreachable {
+                self.overlay.record_dial_failure(node);
+            }
+            if evidence != Evidence::Refused || self.should_probe_on_refusal(node) {
+                self.start_probing(node, evidence);
+            }
+        }
+        self.finish_input()
+    }
+
+    /// Returns whether a refused port should start a probe. A helper that forwards a probe is
+    /// refused too; if it recruited its own helpers, every node would dial the dead member.
+    fn should_probe_on_refusal(&self, node: NodeId) -> bool {
+        let kept = self.overlay.active_view();
+        let is_asked = self.details.get(&node).is_some_and(|note| note.attempts.is_some());
+        !kept.is_partial || kept.contains(&node) || self.monitors(node) || is_asked
+    }
+
+    pub(super) fn start_probing(&mut self, node: NodeId, evidence: Evidence) {
+        let Some(claim) = self.known_update(&node).filter(|claim| claim.state.is_active()) else {
+            return;
+        };
+        let now = self.now;
+        let note = self.details_mut(node);
+        // A missed heartbeat is confirmed by our own probe and cannot be forged, so the cooldown
+        // does not apply.
+        let is_trusted = evidence != Evidence::Missed && now < note.trusted_until;
+        if is_trusted || note.evidence >= Some(evidence) {
+            return;
+        }
+        note.evidence = Some(evidence);
+        self.probe_indirectly(node);
+        self.repeat_probe(node);
+        let probe_time = match evidence {
+            Evidence::Missed => config::INDIRECT_PROBE_TIMEOUT,
+            Evidence::Unreachable => config::PROBE_TIMEOUT,
+            Evidence::Refused => self.refusal_timeouts(node).probe,
+        };
+        let probe_time = match (evidence, claim.state, self.rtt(&node)) {
+            // The node that raised the suspicion has already probed, and the port refuses us too.
+            (Evidence::Refused, State::Suspect, _) => Duration::ZERO,
+            (_, _, None) => probe_time.max(config::RTT_UNMEASURED.mul_f64(1.5)),
+            _ => probe_time,
+        };
+        self.set_member_timer(node, ProbeStep::Suspect, probe_time);
+    }
+
+    /// Returns the timeouts for a member whose port refused this node.
+    fn refusal_timeouts(&self, node: NodeId) -> RefusalTimeouts {
+        let Some(note) = self.details.get(&node) else { return config::REFUSED_ONE };
+        let is_confirmed = note
+            .refusal_reported
+            .is_some_and(|reported_at| self.now < reported_at + config::REFUSAL_REPORT_TTL);
+        let helpers = note.attempts.iter().flat_map(|(_, tried)| &tried.through);
+        let are_near = helpers.filter_map(|it| self.rtt(it)).all(|rtt| rtt <= config::HELPER_NEAR);
+        if is_confirmed && are_near { config::REFUSED_TWO } else { config::REFUSED_ONE }
+    }
+
+    /// Handles a direct or forwarded response to a probe.
+    pub(super) fn on_probe_ack(&mut self, node: NodeId) {
+        self.timers.record_probe(node, true);
+        self.monitor.forget(node);
+        self.confirm_alive(node);
+    }
+
+    /// Clears the evidence against a member that proved alive, and ignores further evidence for a
+    /// while.
+    pub(super) fn confirm_alive(&mut self, node: NodeId) {
+        let now = self.now;
+        let note = self.details_mut(node);
+        if note.evidence > Some(Evidence::Missed) {
+            note.trusted_until = now + config::EVIDENCE_COOLDOWN;
+        }
+        self.stop_probing(node);
+    }
+
+    pub(super) fn stop_probing(&mut self, node: NodeId) {
+        let note = self.details_mut(node);
+        (note.evidence, note.refusal_reported) = (None, None);
+        self.timers.cancel_all(
+            node,
+            &[ProbeStep::ProbeMonitored, ProbeStep::RepeatProbe, ProbeStep::Suspect],
+        );
+    }
+
+    /// Sends a direct probe. A probe to a suspect includes the suspicion, so that it can refute.
+    pub(super) fn ping(&mut self, node: NodeId) {
+        let suspicion = self.known_update(&node).filter(|claim| claim.state == State::Suspect);
+        self.attempts_mut(node).probes += 1;
+        self.send(node, Message::Ping(ANY_PROBE), suspicion.into_iter().collect());
+    }
+
+    pub(super) fn repeat_probe(&mut self, node: NodeId) {
+        self.ping(node);
+        self.set_member_timer(node, ProbeStep::RepeatProbe, config::PROBE_INTERVAL);
+    }
+
+    /// Asks a few members of the active view to probe `node`. After a refusal, a monitor of the
+    /// member also asks the other monitor, which acts on its own refusal while other helpers may
+    /// not.
+    fn probe_indirectly(&mut self, node: NodeId) {
+        let Some(target) = self.known_update(&node) else { return };
+        let drawn =
+            self.overlay.active_view().alive.sample(&mut self.rng, config::HELPERS + 1).copied();
+        let mut helpers: Vec<NodeId> =
+            drawn.filter(|it| *it != node).take(config::HELPERS).collect();
+        let is_refused = self.details_mut(node).evidence == Some(Evidence::Refused);
+        if is_refused && self.overlay.active_view().is_partial {
+            helpers.extend(self.other_monitor(node).filter(|it| !helpers.contains(it)));
+        }
+        let number = if is_refused { REFUSED_PROBE } else { ANY_PROBE };
+        for helper in helpers {
+            let through = &mut self.attempts_mut(node).through;
+            if through.len() < config::HELPERS_NAMED_MAX && !through.contains(&helper) {
+                through.push(helper);
+            }
+            self.send(helper, Message::PingReq(target.generation, number), Vec::new());
+        }
+    }
+
+    fn attempts_mut(&mut self, node: NodeId) -> &mut ProbeAttempts {
+        let now = self.now;
+        &mut self.details_mut(node).attempts.get_or_insert((now, ProbeAttempts::default())).1
+    }
+
+    /// Suspects a member that answered no probe, and notifies it.
+    pub(super) fn suspect(&mut self, node: NodeId) {
+        let (Some(claim), Some(evidence)) =
+            (self.known_update(&node), self.details_mut(node).evidence)
+        else {
+            return;
+        };
+        self.timers.cancel_all(node, &[ProbeStep::RepeatProbe]);
+        let side = self.monitor.forget(node);
+        if side.is_some() && evidence != Evidence::Refused {
+            self.timers.record_probe(node, false);
+        }
+        self.apply(claim.with_state(State::Suspect), Cause::Silence);
+        self.ping_suspect(node);
+        self.probe_indirectly(node);
+        match evidence {
+            Evidence::Refused => {
+                self.set_suspicion_timer(node, self.refusal_timeouts(node).suspicion)
+            }
+            _ => self.set_suspicion_timer(node, config::suspicion_timeout(self.table.len())),
+        }
+        side.into_iter().for_each(|side| self.probe_next_neighbours(side));
+    }
+
+    /// Sets the suspicion timeout. `base` is extended for a long round trip, or if this host is
+    /// slow or may be missing packets.
+    fn set_suspicion_timer(&mut self, node: NodeId, base: Duration) {
+        let rtt = self.rtt(&node).unwrap_or(config::RTT_UNMEASURED);
+        let wait = base.max(rtt * 4) * self.timers.suspicion_multiplier();
+        self.timers.set_no_later_than(
+            self.now + wait,
+            LivenessTimer::Member(node, ProbeStep::DeclareDown),
+        );
+    }
+
+    pub(super) fn ping_suspect(&mut self, node: NodeId) {
+        self.ping(node);
+        self.set_member_timer(node, ProbeStep::PingSuspect, config::SUSPECT_PING_INTERVAL);
+    }
+
+    /// Declares a suspect down. If it has been heard from since it was suspected, waits longer
+    /// instead, because its refutation is on the way.
+    pub(super) fn declare_down(&mut self, node: NodeId) {
+        let Some(seat) = self.table.index_of(&node) else { return };
+        let (Some(claim), since) = (self.table.get(seat), self.table.since(seat)) else { return };
+        let note = self.details_mut(node);
+        if note.last_heard > Some(since) && note.reprieves < config::REPRIEVES_MAX {
+            note.reprieves += 1;
+            self.ping(node);
+            return self.set_suspicion_timer(node, config::PROBE_TIMEOUT);
+        }
+        self.apply(claim.with_state(State::Down), Cause::Silence);
+    }
+
+    /// Handles another member's suspicion of `node`.
+    ///
+    /// A suspect in the active view is probed too, so that it can refute at once and a refused port
+    /// gives this node its own evidence. The suspect's other monitor decides independently, because
+    /// the accuser may be slow or fail.
+    pub(super) fn on_remote_suspicion(&mut self, node: NodeId, was_watched: bool) {
+        // When a monitored member is suspected, monitoring moves to the next one. A list of false
+        // suspicions must not make this node probe the whole ring.
+        match self.overlay.active_view().contains(&node) {
+            true if was_watched && self.timers.active_probes() < config::CHECKS_MAX => {
+                self.start_probing(node, Evidence::Missed);
+            }
+            true => self.ping(node),
+            false => {}
+        }
+        self.schedule_fallback_probe(node);
+    }
+
+    /// Handles a premature report from `from` that a suspect is down. Probing a member outside the
+    /// active view needs a handshake, so in that case this node first waits for a second report.
+    pub(super) fn on_premature_verdict(&mut self, from: NodeId, node: NodeId) {
+        let is_partial = self.overlay.active_view().is_partial;
+        if is_partial {
+            self.details_mut(node).first_down_reporter.get_or_insert(from);
+        }
+        if is_partial && !self.overlay.active_view().contains(&node) {
+            let deadline = self.now + config::second_verdict_timeout(self.table.len());
+            self.timers
+                .set_no_later_than(deadline, LivenessTimer::Member(node, ProbeStep::CheckVerdict));
+        } else {
+            self.check_verdict(node);
+        }
+    }
+
+    /// Verifies a premature down report by probing, now or shortly if too many probes are running.
+    pub(super) fn check_verdict(&mut self, node: NodeId) {
+        if self.timers.active_probes() < config::CHECKS_MAX {
+            self.start_probing(node, Evidence::Unreachable);
+            if self.details_mut(node).evidence.is_some() {
+                // Part of the suspicion timeout has already elapsed on the member that declared it
+                // down.
+                self.set_suspicion_timer(node, config::gossip_refutation_time(self.table.len()));
+            }
+        } else {
+            self.timers.set_no_later_than(
+                self.now + config::PROBE_TIMEOUT,
+                LivenessTimer::Member(node, ProbeStep::FallbackProbe),
+            );
+        }
+    }
+
+    /// Schedules a fallback probe, so that no suspicion lasts forever. Normally the accuser
+    /// announces the outcome, but it may stop or its update may be lost.
+    fn schedule_fallback_probe(&mut self, node: NodeId) {
+        let members = self.table.len();
+        let apart =
+            config::FALLBACK_JITTER * members.min(config::FALLBACK_JITTER_MEMBERS_MAX) as u32;
+        // The deadline only triggers a probe, so it does no harm if it is early.
+        let wait = config::suspicion_timeout(members) * config::VERDICT_BY_OTHERS;
+        let deadline = self.now + wait + apart.mul_f64(self.rng.random());
+        self.timers.set(deadline, LivenessTimer::Member(node, ProbeStep::FallbackProbe));
+    }
+
+    pub(super) fn run_fallback_probe(&mut self, node: NodeId) {
+        if self.timers.active_probes() < config::CHECKS_MAX {
+            self.start_probing(node, Evidence::Missed);
+            self.schedule_fallback_probe(node);
+        } else {
+            self.set_member_timer(node, ProbeStep::FallbackProbe, config::PROBE_TIMEOUT);
+        }
+    }
+}

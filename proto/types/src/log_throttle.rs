@@ -1,0 +1,196 @@
+//! Log throttling: a repeating line is logged at once, and then with a count at growing intervals.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use crate::backoff::Backoff;
+
+/// Backoff between repetitions of a line that keeps occurring.
+const REPEAT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(60), Duration::from_secs(6 * 3600));
+
+/// Default number of distinct lines that are tracked. All further lines share one counter.
+pub const KEYS_MAX: usize = 256;
+
+/// Throttles log lines by key, in bounded memory.
+#[derive(Debug)]
+pub struct LogThrottle<K> {
+    lines: BTreeMap<K, LineCounter>,
+    keys_max: usize,
+    /// The shared counter for lines that arrive while the table is full.
+    overflow: Option<LineCounter>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LineCounter {
+    /// Occurrences since the line was last logged.
+    suppressed: u64,
+    again: RepeatSchedule,
+}
+
+/// The schedule for repeating a log line or a notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepeatSchedule {
+    at: Duration,
+    /// How many times it has been repeated.
+    times: u32,
+}
+
+impl RepeatSchedule {
+    /// Starts the schedule for something that is first reported at `now`.
+    pub fn first(now: Duration) -> Self {
+        Self { at: now + REPEAT_BACKOFF.wait(0), times: 0 }
+    }
+
+    /// Returns whether the next repetition is due.
+    pub fn is_due(&self, now: Duration) -> bool {
+        now >= self.at
+    }
+
+    /// Records a repetition at `now`.
+    pub fn record_repeat(&mut self, now: Duration) {
+        self.times = self.times.saturating_add(1);
+        self.at = now + self.interval();
+    }
+
+    /// Returns the current interval between repetitions.
+    fn interval(&self) -> Duration {
+        REPEAT_BACKOFF.wait(self.times)
+    }
+}
+
+/// Permission to log a line, with the number of suppressed occurrences. Displays as a suffix for
+/// the line, which is empty if there were none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SuppressedCount {
+    /// Occurrences suppressed since the line was last logged.
+    pub unsaid: u64,
+    /// Whether the count includes lines with other keys.
+    pub mixed: bool,
+}
+
+impl fmt::Display for SuppressedCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.unsaid, self.mixed) {
+            (0, _) => Ok(()),
+            (unsaid, false) => write!(f, " (and {unsaid} times more since this was said last)"),
+            (unsaid, true) => write!(f, " (and {unsaid} more like it since the last such line)"),
+        }
+    }
+}
+
+impl<K> Default for LogThrottle<K> {
+    fn default() -> Self {
+        Self::of(KEYS_MAX)
+    }
+}
+
+impl<K> LogThrottle<K> {
+    /// Creates a throttle that tracks `keys_max` distinct lines. Use fewer than [`KEYS_MAX`] if
+    /// unauthenticated peers can cause new keys at will.
+    pub fn of(keys_max: usize) -> Self {
+        Self { lines: BTreeMap::new(), keys_max, overflow: None }
+    }
+}
+
+impl<K: Ord> LogThrottle<K> {
+    /// Records an occurrence of the line `key` at the monotonic time `now`. Returns `Some` if it
+    /// should be logged.
+    pub fn check(&mut self, key: K, now: Duration) -> Option<SuppressedCount> {
+        if !self.lines.contains_key(&key) && self.lines.len() >= self.keys_max {
+            self.lines.retain(|_, count| !count.is_expired(now));
+        }
+        if let Some(count) = self.lines.get_mut(&key) {
+            return count.record(now).map(|unsaid| SuppressedCount { unsaid, mixed: false });
+        }
+        if self.lines.len() < self.keys_max {
+            self.lines.insert(key, LineCounter::new(now));
+            return Some(SuppressedCount { unsaid: 0, mixed: false });
+        }
+        let unsaid = match &mut self.overflow {
+            Some(count) => count.record(now)?,
+            none => {
+                *none = Some(LineCounter::new(now));
+                0
+            }
+        };
+        Some(SuppressedCount { unsaid, mixed: true })
+    }
+}
+
+impl LineCounter {
+    fn new(now: Duration) -> Self {
+        Self { suppressed: 0, again: RepeatSchedule::first(now) }
+    }
+
+    /// Returns whether the line has been absent long enough to count as new.
+    fn is_expired(&self, now: Duration) -> bool {
+        now >= self.again.at + self.again.interval()
+    }
+
+    fn record(&mut self, now: Duration) -> Option<u64> {
+        if !self.again.is_due(now) {
+            self.suppressed += 1;
+            return None;
+        }
+        let unsaid = std::mem::take(&mut self.suppressed);
+        match self.is_expired(now) {
+            true => self.again = RepeatSchedule::first(now),
+            false => self.again.record_repeat(now),
+        }
+        Some(unsaid)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn line_is_logged_once_then_at_growing_intervals() {
+        let mut throttle = LogThrottle::default();
+        let logged: Vec<(u64, u64)> = (0..24 * 3600)
+            .filter_map(|second| Some((second, throttle.check("refused", at(second))?.unsaid)))
+            .collect();
+        assert_eq!(logged[..4], [(0, 0), (60, 59), (180, 119), (420, 239)]);
+        let gaps: Vec<u64> = logged.windows(2).map(|pair| pair[1].0 - pair[0].0).collect();
+        assert!(gaps.iter().all(|gap| *gap <= 6 * 3600) && logged.len() < 15, "{logged:?}");
+    }
+
+    #[test]
+    fn keys_are_independent_and_expire() {
+        let mut throttle = LogThrottle::default();
+        assert!(throttle.check("a", at(0)).is_some() && throttle.check("b", at(1)).is_some());
+        assert!(throttle.check("a", at(2)).is_none());
+        assert_eq!(throttle.check("a", at(70)).unwrap().unsaid, 1);
+        // The next repetition was due after 120 seconds, and the line was absent for another 120.
+        assert_eq!(throttle.check("a", at(400)).unwrap().unsaid, 0);
+        assert!(throttle.check("a", at(420)).is_none());
+        assert!(throttle.check("a", at(460)).is_some(), "the backoff restarts at 60 seconds");
+    }
+
+    /// Join attempts from 200 addresses must not cause 200 lines.
+    #[test]
+    fn small_key_limit_bounds_the_lines_logged() {
+        let mut throttle = LogThrottle::of(8);
+        let logged = (0..10_000u64).filter_map(|n| throttle.check(n % 200, at(n / 1000))).count();
+        assert_eq!(logged, 9);
+    }
+
+    #[test]
+    fn overflow_keys_share_a_counter_until_slots_expire() {
+        let mut throttle = LogThrottle::default();
+        let logged = (0..10_000u64).filter_map(|n| throttle.check(n, at(n / 1000))).count();
+        assert_eq!(logged, KEYS_MAX + 1);
+        let next = throttle.check(20_000, at(70)).unwrap();
+        assert_eq!(next, SuppressedCount { unsaid: 10_000 - KEYS_MAX as u64 - 1, mixed: true });
+        assert!(next.to_string().contains("9743 more like it"), "{next}");
+        assert_eq!(throttle.check(30_000, at(200)).unwrap().to_string(), "");
+        assert!(throttle.lines.len() <= KEYS_MAX);
+    }
+}

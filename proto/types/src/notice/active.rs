@@ -1,0 +1,238 @@
+//! The set of active notices, and the rules for when to log them or emit an event.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{NoticeKind, SharedNotice};
+use crate::log_throttle::RepeatSchedule;
+use crate::time::Now;
+
+/// The description of a condition: a message, a hint and a grade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NoticeText {
+    message: String,
+    hint: String,
+    grade: u8,
+}
+
+impl NoticeText {
+    /// Creates a description from a message and a hint on what to do. If the message changes while
+    /// the notice is active, the new text is shown but not reported again.
+    pub fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { message: message.into(), hint: hint.into(), grade: 0 }
+    }
+
+    /// Sets the grade. A notice is reported again when its grade changes.
+    #[must_use]
+    pub fn grade(self, grade: u8) -> Self {
+        Self { grade, ..self }
+    }
+}
+
+/// An active notice.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notice {
+    /// The description of the problem.
+    pub message: String,
+    /// What to do about it.
+    pub hint: String,
+    /// When it began, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// How many times it has occurred since then.
+    pub times: u64,
+    /// The message as last reported.
+    reported: String,
+    grade: u8,
+    begun: Duration,
+    reminder: RepeatSchedule,
+}
+
+/// A change of a notice that should be reported.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NoticeReport {
+    /// The notice became active or changed its grade. Log it and emit an event.
+    Begins {
+        /// The description of the problem.
+        message: String,
+        /// What to do about it.
+        hint: String,
+    },
+    /// The problem keeps recurring. Only log it.
+    Again {
+        /// The description of the problem.
+        message: String,
+        /// How many times it has occurred.
+        times: u64,
+        /// How long the notice has been active.
+        lasted: Duration,
+    },
+    /// The notice has ended. Log it and emit an event.
+    Ends {
+        /// How many times it occurred.
+        times: u64,
+        /// How long the notice was active.
+        lasted: Duration,
+    },
+}
+
+/// The active notices, at most one of each kind.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ActiveNotices(BTreeMap<NoticeKind, Notice>);
+
+impl ActiveNotices {
+    /// Sets the current condition for `kind`, or clears it with `None`. Returns what to report, if
+    /// anything.
+    pub fn set(
+        &mut self,
+        kind: NoticeKind,
+        state: Option<NoticeText>,
+        now: Now,
+    ) -> Option<NoticeReport> {
+        let Some(state) = state else {
+            let ended = self.0.remove(&kind)?;
+            let lasted = now.mono.saturating_sub(ended.begun);
+            return Some(NoticeReport::Ends { times: ended.times, lasted });
+        };
+        let NoticeText { message, hint, grade } = state;
+        let begins = NoticeReport::Begins { message: message.clone(), hint: hint.clone() };
+        match self.0.get_mut(&kind) {
+            Some(notice) if notice.grade == grade => {
+                (notice.message, notice.hint) = (message, hint);
+                None
+            }
+            Some(notice) => {
+                (notice.reported, notice.grade) = (message.clone(), grade);
+                (notice.message, notice.hint) = (message, hint);
+                Some(begins)
+            }
+            None => {
+                let notice = Notice {
+                    reported: message.clone(),
+                    message,
+                    hint,
+                    since_ms: now.wall_ms,
+                    times: 1,
+                    grade,
+                    begun: now.mono,
+                    reminder: RepeatSchedule::first(now.mono),
+                };
+                self.0.insert(kind, notice);
+                Some(begins)
+            }
+        }
+    }
+
+    /// Records another occurrence of a condition. Every occurrence is counted, but only a few are
+    /// reported.
+    pub fn record_occurrence(
+        &mut self,
+        kind: NoticeKind,
+        state: NoticeText,
+        now: Now,
+    ) -> Option<NoticeReport> {
+        let stood = self.0.contains_key(&kind);
+        let report = self.set(kind, Some(state), now);
+        let Some(notice) = self.0.get_mut(&kind).filter(|_| stood) else { return report };
+        notice.times += 1;
+        if report.is_some() || !notice.reminder.is_due(now.mono) {
+            return report;
+        }
+        notice.reminder.record_repeat(now.mono);
+        let (message, times) = (notice.message.clone(), notice.times);
+        Some(NoticeReport::Again { message, times, lasted: now.mono.saturating_sub(notice.begun) })
+    }
+
+    /// Silently removes notices whose subject no longer exists. Returns the kinds that were active.
+    pub fn forget(&mut self, kinds: &[NoticeKind]) -> Vec<NoticeKind> {
+        kinds.iter().filter(|kind| self.0.remove(kind).is_some()).copied().collect()
+    }
+
+    /// Iterates over the active notices, most severe first.
+    pub fn active(&self) -> impl Iterator<Item = (NoticeKind, &Notice)> {
+        self.0.iter().map(|(kind, notice)| (*kind, notice))
+    }
+
+    /// Returns the notices to share with other nodes. Each has its last reported message, so that a
+    /// changing number does not cause new traffic.
+    pub fn to_shared(&self) -> Vec<SharedNotice> {
+        self.active().map(|(kind, notice)| SharedNotice::new(kind, &notice.reported)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DISK: NoticeKind = NoticeKind::Disk;
+
+    fn at(seconds: u64) -> Now {
+        Now { mono: Duration::from_secs(seconds), wall_ms: 1000 * seconds }
+    }
+
+    fn full(message: &str) -> NoticeText {
+        NoticeText::new(message, "free some space")
+    }
+
+    fn begins(message: &str) -> Option<NoticeReport> {
+        Some(NoticeReport::Begins { message: message.into(), hint: "free some space".into() })
+    }
+
+    #[test]
+    fn start_and_end_are_reported_once() {
+        let mut notices = ActiveNotices::default();
+        assert_eq!(notices.set(DISK, Some(full("full")), at(0)), begins("full"));
+        assert_eq!(notices.set(DISK, Some(full("fuller")), at(5)), None);
+        let shown: Vec<_> = notices.active().map(|(_, n)| (&*n.message, n.since_ms)).collect();
+        assert_eq!(shown, [("fuller", 0)]);
+        assert_eq!(
+            notices.to_shared(),
+            [SharedNotice::new(DISK, "full")],
+            "a figure that changes is no news"
+        );
+        let ends = NoticeReport::Ends { times: 1, lasted: Duration::from_secs(9) };
+        assert_eq!(notices.set(DISK, None, at(9)), Some(ends));
+        assert_eq!(notices.set(DISK, None, at(10)), None);
+    }
+
+    #[test]
+    fn grade_change_is_reported_again() {
+        let mut notices = ActiveNotices::default();
+        notices.set(DISK, Some(full("nearly full")), at(0));
+        assert_eq!(notices.set(DISK, Some(full("full").grade(1)), at(5)), begins("full"));
+        assert_eq!(notices.to_shared(), [SharedNotice::new(DISK, "full")]);
+    }
+
+    /// A full disk must not cause two log lines per second for as long as it is full.
+    #[test]
+    fn frequent_failure_is_counted_but_rarely_reported() {
+        let mut notices = ActiveNotices::default();
+        let day = 24 * 3600;
+        let report: Vec<_> = (0..2 * day)
+            .filter_map(|n| notices.record_occurrence(DISK, full("full"), at(n / 2)))
+            .collect();
+        assert_eq!(report[0], begins("full").unwrap());
+        let counts: Vec<_> = report[1..]
+            .iter()
+            .map(|report| match report {
+                NoticeReport::Again { times, lasted, .. } => (*times, lasted.as_secs()),
+                other => panic!("{other:?}"),
+            })
+            .collect();
+        assert_eq!(counts[..3], [(121, 60), (361, 180), (841, 420)]);
+        assert!(counts.len() < 13, "{counts:?}");
+        assert_eq!(notices.active().next().unwrap().1.times, 2 * day);
+    }
+
+    #[test]
+    fn notices_are_ordered_by_severity_and_can_be_removed() {
+        let mut notices = ActiveNotices::default();
+        for kind in [NoticeKind::Clock, NoticeKind::Peers, NoticeKind::Name] {
+            notices.set(kind, Some(full("x")), at(0));
+        }
+        let kinds: Vec<_> = notices.active().map(|(kind, _)| kind).collect();
+        assert_eq!(kinds, [NoticeKind::Peers, NoticeKind::Clock, NoticeKind::Name]);
+        let forgotten = notices.forget(&[NoticeKind::Peers, NoticeKind::Disk]);
+        assert_eq!(forgotten, [NoticeKind::Peers]);
+        assert_eq!(notices.set(NoticeKind::Peers, None, at(1)), None);
+    }
+}

@@ -1,0 +1,38 @@
+//! Fuzzes the node metadata exchange. Each input piece is a message, in arrival order.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use peerage_fuzz::{DATACENTER, now, piece, pieces, sow};
+use peerage_proto::identity::Keypair;
+use peerage_proto::vitals::{MESSAGE_MAX, NodeMeta, NodeMetaTable};
+
+fn key(n: u8) -> Keypair {
+    Keypair::from_seed([n; 32])
+}
+
+/// Returns the node metadata table of one of two members.
+fn book(n: u8) -> NodeMetaTable {
+    let mut book = NodeMetaTable::new(key(n), DATACENTER, 1, &NodeMeta::default());
+    book.keep(&[key(1 - n).node_id()].into());
+    book
+}
+
+/// Returns a request and a response from the other member.
+fn sample() -> Vec<u8> {
+    let heard = book(1).hear(now(0).mono, key(0).node_id(), &book(0).ask());
+    let answer = heard.ok().and_then(|heard| heard.answer).expect("a question is answered");
+    [piece(&book(1).ask()), piece(&answer)].concat()
+}
+
+fuzz_target!(
+    init: sow([sample()]),
+    |data: &[u8]| {
+        let (mut book, from) = (book(0), key(1).node_id());
+        for (at, message) in pieces(data).enumerate() {
+            let heard = book.hear(now(at as u64 * 300).mono, from, message);
+            let answer = heard.ok().and_then(|heard| heard.answer).unwrap_or_default();
+            assert!(answer.len() <= MESSAGE_MAX && book.entries() <= 2);
+        }
+    }
+);

@@ -1,0 +1,85 @@
+//! Fault injection for selected ACME requests.
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use super::log::{AcmeResource, LoggedRequest};
+use crate::eventually;
+use crate::wait::LATER;
+
+/// The fault to inject into a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AcmeFault {
+    /// Responds with 429 and a Retry-After of this many seconds.
+    RateLimit(u64),
+    /// Responds with 503 and a Retry-After of this many seconds.
+    Overload(u64),
+    /// Responds with 502 and an HTML page, like a load balancer.
+    Html,
+    /// Closes the connection before the request reaches pebble.
+    DropRequest,
+    /// The connection closes after pebble has answered.
+    DropReply,
+    /// Holds the request back from pebble for as long as the fault is active.
+    HoldRequest,
+    /// Holds pebble's response back for as long as the fault is active.
+    HoldReply,
+}
+
+/// Keeps a fault active until dropped. Held messages are lost unless they are
+/// [released](Trap::release).
+#[derive(Debug)]
+#[must_use]
+pub struct FaultGuard(pub(super) Arc<FaultRule>);
+
+impl FaultGuard {
+    /// Waits until a request triggers the fault, and returns the client's address.
+    #[track_caller]
+    pub fn wait_triggered(&self) -> IpAddr {
+        *eventually("a request triggers the fault", LATER, || self.0.victim.get().ok_or(&self.0))
+    }
+
+    /// Ends the fault and forwards the held messages.
+    pub fn release(self) {
+        let _ = self.0.is_released.set(true);
+    }
+}
+
+impl Drop for FaultGuard {
+    fn drop(&mut self) {
+        let _ = self.0.is_released.set(false);
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct FaultRule {
+    /// Matches requests by resource and order names. `None` matches all requests.
+    pub(super) only: Option<(AcmeResource, String)>,
+    pub(super) fault: AcmeFault,
+    pub(super) victim: OnceLock<IpAddr>,
+    /// Set when the fault ends: true if held messages are to be forwarded.
+    is_released: OnceLock<bool>,
+}
+
+impl FaultRule {
+    pub(super) fn new(only: Option<(AcmeResource, String)>, fault: AcmeFault) -> Arc<Self> {
+        Arc::new(Self { only, fault, victim: OnceLock::new(), is_released: OnceLock::new() })
+    }
+
+    pub(super) fn matches(&self, request: &LoggedRequest) -> bool {
+        let is_match = |(call, names): &(AcmeResource, String)| {
+            *call == request.call && *names == request.names
+        };
+        self.is_released.get().is_none() && self.only.as_ref().is_none_or(is_match)
+    }
+
+    /// Triggers the fault, and returns whether the connection stays open.
+    pub(super) fn trigger(&self, victim: IpAddr) -> bool {
+        let _ = self.victim.set(victim);
+        match self.fault {
+            AcmeFault::DropRequest | AcmeFault::DropReply => false,
+            AcmeFault::HoldRequest | AcmeFault::HoldReply => *self.is_released.wait(),
+            AcmeFault::RateLimit(_) | AcmeFault::Overload(_) | AcmeFault::Html => true,
+        }
+    }
+}

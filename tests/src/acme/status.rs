@@ -1,0 +1,87 @@
+//! Test helpers that configure certificates and wait for their status.
+
+use std::fmt::Debug;
+use std::thread;
+use std::time::Duration;
+
+use peerage_proto::api::certs::{Cert, CertState};
+use serde_json::{Value, json};
+
+use crate::Agent;
+use crate::wait::{LATER, eventually};
+
+/// Interval between polls, long enough to leave the CPU to the orders.
+const POLL_INTERVAL: Duration = Duration::from_millis(60);
+
+impl Agent {
+    /// Adds a certificate, or changes its fields.
+    #[track_caller]
+    pub fn set_cert(&self, name: &str, fields: Value) {
+        self.client().post(&format!("certs/{name}"), &json!({"fields": fields})).expect("it sets");
+    }
+
+    /// Requests a renewal.
+    #[track_caller]
+    pub fn renew(&self, name: &str) {
+        self.client()
+            .post(&format!("certs/{name}/order"), &json!({"renew": true}))
+            .expect("it asks");
+    }
+
+    /// Waits until this agent knows the certificate, and returns its status.
+    #[track_caller]
+    pub fn cert(&self, name: &str) -> Cert {
+        self.wait_for_cert(name, "is known", |_| true)
+    }
+
+    /// Waits until the status of a certificate satisfies the predicate.
+    #[track_caller]
+    pub fn wait_for_cert(&self, name: &str, what: &str, predicate: impl Fn(&Cert) -> bool) -> Cert {
+        poll_slowly(&format!("{name} {what} on {}", self.name()), LATER, || {
+            let response =
+                self.client().get(&format!("certs/{name}")).map_err(|it| it.to_string())?;
+            let cert = serde_json::from_value(response.clone()).expect("it is a certificate");
+            if predicate(&cert) { Ok(cert) } else { Err(response.to_string().replace('"', "")) }
+        })
+    }
+
+    /// Waits until all nodes of a certificate have deployed it.
+    #[track_caller]
+    pub fn wait_valid(&self, name: &str) -> Cert {
+        self.wait_for_cert(name, "is valid", |cert| cert.state == CertState::Valid)
+    }
+
+    /// Waits until all instances of a certificate are replaced and deployed.
+    #[track_caller]
+    pub fn wait_renewed(&self, old: &Cert) -> Cert {
+        self.wait_for_cert(&old.name, "is renewed", |cert| {
+            let is_new = |leaf| old.instances.iter().all(|old| old.leaf.as_ref() != leaf);
+            cert.state == CertState::Valid
+                && cert.instances.iter().all(|it| is_new(it.leaf.as_ref()))
+        })
+    }
+
+    /// Waits until a certificate is in `state`, with a reason that contains `words`.
+    #[track_caller]
+    pub fn wait_cert_error(&self, name: &str, state: CertState, words: &str) -> Cert {
+        self.wait_for_cert(name, &format!("is {state:?} with {words:?}"), |cert| {
+            cert.state == state && cert.why.as_ref().is_some_and(|why| why.contains(words))
+        })
+    }
+}
+
+/// Returns the serial number of a certificate's first instance, or an empty string if none is
+/// issued.
+pub fn serial(cert: &Cert) -> &str {
+    cert.instances.first().and_then(|it| it.leaf.as_ref()).map_or("", |leaf| &leaf.serial)
+}
+
+/// Like [`eventually`], but polls less often, for expensive checks.
+#[track_caller]
+pub fn poll_slowly<T, E: Debug>(
+    what: &str,
+    timeout: Duration,
+    mut check: impl FnMut() -> Result<T, E>,
+) -> T {
+    eventually(what, timeout, || check().inspect_err(|_| thread::sleep(POLL_INTERVAL)))
+}

@@ -1,0 +1,137 @@
+//! Measures a replica's memory use and load time.
+//!
+//! Everything runs in this process, without an agent. Memory is measured as the growth in RSS.
+
+use std::hint::black_box;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_proto::id::DataCenterId;
+use peerage_proto::identity::Keypair;
+use peerage_proto::replica::{
+    Actor, Edit, GcWatermark, Limits, Replica, SignedChange, StoreOp, VersionVector,
+};
+use peerage_proto::time::Now;
+use peerage_tests::process::rss_bytes;
+use serde_json::{Value, json};
+
+/// Number of large documents, each with a string of `LARGE_BYTES` bytes.
+const LARGE: usize = 10_000;
+const LARGE_BYTES: usize = 1000;
+
+/// Number of documents with one short field.
+const TINY: usize = 146_000;
+
+/// Number of fields in the single wide document. No node may write this many, so they come from
+/// concurrent writers.
+const FIELDS: usize = 20_000;
+const WRITERS: usize = 5;
+
+/// Number of documents per commit.
+const COMMIT: usize = 10_000;
+
+const DATACENTER: DataCenterId = DataCenterId([1; 16]);
+
+/// A change in its on-disk encoding.
+type StoredChange = Arc<[u8]>;
+
+/// Measures large, tiny and wide documents.
+pub(crate) fn measure_replica_size(cell: &mut impl FnMut(&str, String)) {
+    let text = |n: usize| (format!("vm/{n}"), "text".to_owned(), json!("x".repeat(LARGE_BYTES)));
+    let tiny = |n: usize| (format!("vm/{n}"), "node".to_owned(), json!(n));
+    let large = build_changes(0, COMMIT, (0..LARGE).map(text));
+    let tiny = build_changes(0, COMMIT, (0..TINY).map(tiny));
+    // Keep each measured replica alive, or the next would reuse its memory and show too little
+    // growth.
+    let _measured =
+        [("10,000 documents of 1 kB", large), ("146,000 documents of one number", tiny)].map(
+            |(what, changes)| {
+                let before = rss_bytes(std::process::id());
+                let (replica, took) = timed_load(&changes);
+                let grown = rss_bytes(std::process::id()) - before;
+                cell(&format!("{what}: memory"), format!("{:.0} MB", grown / 1e6));
+                cell(&format!("{what}: read from disk"), format_seconds(took));
+                (replica, changes)
+            },
+        );
+
+    let field = |n: usize| ("one".to_owned(), format!("field-{n}"), json!(n));
+    let part = |w: usize| build_changes(w, 1, (w..FIELDS).step_by(WRITERS).map(field));
+    let changes: Vec<StoredChange> = (0..WRITERS).flat_map(part).collect();
+    let (_, took) = timed_load(&changes);
+    cell("one document of 20,000 fields: read from disk", format_seconds(took));
+    let mut replica = empty_replica(WRITERS);
+    let changes: Vec<_> = changes.into_iter().map(decode_change).collect();
+    let started = Instant::now();
+    for change in changes {
+        let outputs = replica.merge(change, false, now());
+        replica.committed(&outputs.commit);
+    }
+    cell("one document of 20,000 fields: merged", format_seconds(started.elapsed()));
+}
+
+/// Returns the changes with which one writer sets `fields`, `together` per commit. They are built
+/// on another thread, so that the measured replica cannot reuse the freed memory.
+fn build_changes(
+    writer: usize,
+    together: usize,
+    fields: impl Iterator<Item = (String, String, Value)> + Send + 'static,
+) -> Vec<StoredChange> {
+    let edit = |(path, field, value): (String, String, Value)| {
+        let set = [(field.parse().expect("a name"), value)].into();
+        (path.parse().expect("a path"), Edit { set, ..Edit::default() })
+    };
+    let write = move || {
+        let mut replica = empty_replica(writer);
+        let mut stored = Vec::new();
+        let mut edits = fields.map(edit).peekable();
+        while edits.peek().is_some() {
+            let edits = edits.by_ref().take(together).collect();
+            let actor = Actor { who: "root".into(), via: "socket".into() };
+            let (_, outputs) =
+                replica.write_all(edits, actor, 1, now()).expect("the quota is not exceeded");
+            replica.committed(&outputs.commit);
+            stored.extend(outputs.commit.ops.into_iter().filter_map(|op| match op {
+                StoreOp::Put(change) => Some(change.bytes()),
+                _ => None,
+            }));
+        }
+        stored
+    };
+    thread::spawn(write).join().expect("it writes within all bounds")
+}
+
+fn timed_load(changes: &[StoredChange]) -> (Replica, Duration) {
+    let started = Instant::now();
+    let changes = changes.iter().cloned().map(decode_change);
+    let key = Keypair::from_seed([9; 32]);
+    let seen = VersionVector::default();
+    let replica = Replica::load(
+        DATACENTER,
+        key,
+        Limits::default(),
+        changes,
+        seen,
+        GcWatermark::default(),
+        now(),
+    );
+    (black_box(replica), started.elapsed())
+}
+
+fn decode_change(bytes: StoredChange) -> SignedChange {
+    SignedChange::decode_trusted(bytes).expect("it was written here")
+}
+
+fn empty_replica(writer: usize) -> Replica {
+    let seed = u8::try_from(writer).expect("there are few");
+    Replica::new(DATACENTER, Keypair::from_seed([seed; 32]), Limits::default())
+}
+
+fn now() -> Now {
+    Now { mono: Duration::ZERO, wall_ms: 1_700_000_000_000 }
+}
+
+fn format_seconds(took: Duration) -> String {
+    format!("{:.2} s", took.as_secs_f64())
+}

@@ -1,0 +1,165 @@
+//! Measures the web UI: page latency, page size, and how fast open pages reflect a change.
+
+use std::io::{Read, Write};
+use std::net::Ipv4Addr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_tests::https::{HttpsStream, connect_https, open_stream};
+use peerage_tests::wait::{SOON, until};
+use peerage_tests::{Agent, Browser, Fleet};
+use serde_json::{Value, json};
+
+use super::web_server::auditor_auth_header;
+use super::{median_and_p99_ms, median_ms};
+
+/// Time to let the fleet settle before measuring.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// Number of requests for the start page.
+const REQUESTS: usize = 500;
+
+/// Number of concurrently open pages, spread over `ADDRESSES` source addresses.
+const OPEN_PAGES: usize = 500;
+const ADDRESSES: usize = 10;
+
+/// Number of open pages that reload concurrently.
+const CONCURRENT_RELOADS: usize = 4;
+
+/// Number of changes to time.
+const CHANGES: usize = 5;
+
+/// Number of page loads in a real browser.
+const VISITS: usize = 5;
+
+/// Runs all measurements of this module on `fleet`.
+pub(crate) fn measure_web_ui(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
+    let agent = &fleet[0];
+    agent.set("storages/nas1", json!({"server": "192.0.2.9"}));
+    let token = auditor_auth_header(agent);
+    let mut stream = connect_https(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
+    // The agents share the CPU and have only just connected.
+    thread::sleep(SETTLE_TIME);
+    let times: Vec<Duration> = (0..REQUESTS)
+        .map(|_| {
+            let asked = Instant::now();
+            fetch_gzip(&mut stream, "/", &token);
+            asked.elapsed()
+        })
+        .collect();
+    cell("first page over HTTPS", median_and_p99_ms(&times));
+    let page = fetch_gzip(&mut stream, "/", &token);
+    let assets = asset_paths(agent, &token);
+    let of_assets: usize =
+        assets.iter().map(|path| fetch_gzip(&mut stream, path, &token).len()).sum();
+    let sizes = [page.len(), of_assets].map(|bytes| bytes as f64 / 1e3);
+    cell("its size, with style and script", format!("{:.0} + {:.0} kB", sizes[0], sizes[1]));
+    measure_live_updates(agent, &token, cell);
+    measure_browser(agent, cell);
+}
+
+/// Returns the paths of the start page's stylesheet, script and icon.
+fn asset_paths(agent: &Agent, token: &str) -> Vec<String> {
+    let stream = connect_https(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
+    let page = fetch_uncompressed(stream, "/", token);
+    let paths = page.split('"').filter(|text| text.starts_with("/assets/"));
+    paths.map(str::to_owned).collect()
+}
+
+/// Fetches a page without compression.
+fn fetch_uncompressed(mut stream: HttpsStream, path: &str, token: &str) -> String {
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{token}\r\n\r\n");
+    stream.write_all(request.as_bytes()).expect("it is taken");
+    let mut answer = Vec::new();
+    // The agent may close without a TLS close_notify.
+    let _ = stream.read_to_end(&mut answer);
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+/// Fetches `path` like a browser, with gzip over a keep-alive connection. Returns the undecoded
+/// body.
+fn fetch_gzip(stream: &mut HttpsStream, path: &str, token: &str) -> Vec<u8> {
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n{token}\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).expect("it is taken");
+    let (mut answer, mut piece) = (Vec::new(), [0; 16 * 1024]);
+    loop {
+        let length = stream.read(&mut piece).expect("it answers");
+        answer.extend_from_slice(&piece[..length]);
+        let Some(head) = answer.windows(4).position(|four| four == b"\r\n\r\n") else { continue };
+        let headers = String::from_utf8_lossy(&answer[..head]).to_ascii_lowercase();
+        assert!(headers.starts_with("http/1.1 200"), "{headers}");
+        let sized = headers.split("content-length: ").nth(1).and_then(|rest| rest.lines().next());
+        let is_whole = match sized.and_then(|size| size.parse::<usize>().ok()) {
+            Some(size) => answer.len() >= head + 4 + size,
+            None => answer.ends_with(b"\r\n0\r\n\r\n"),
+        };
+        if is_whole {
+            return answer.split_off(head + 4);
+        }
+    }
+}
+
+/// Measures the time from a change until every open page has reloaded.
+fn measure_live_updates(agent: &Agent, token: &str, cell: &mut impl FnMut(&str, String)) {
+    let open = |n: usize| {
+        let from = Ipv4Addr::new(127, 0, 1, (n % ADDRESSES) as u8 + 1);
+        let stream = connect_https(agent, from).expect("it is taken in");
+        open_stream(stream, "/live", token, "event: beat").expect("it follows")
+    };
+    let mut pages: Vec<HttpsStream> = (0..OPEN_PAGES).map(open).collect();
+    let mut times = Vec::new();
+    for change in 0..CHANGES {
+        thread::sleep(Duration::from_secs(1));
+        pages.iter_mut().for_each(drain);
+        let begun = Instant::now();
+        agent.set("storages/nas1", json!({ "change": change }));
+        thread::scope(|scope| {
+            for some in pages.chunks_mut(OPEN_PAGES.div_ceil(CONCURRENT_RELOADS)) {
+                scope.spawn(move || {
+                    let mut asking =
+                        connect_https(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
+                    for page in some {
+                        let mut piece = [0; 1024];
+                        assert!(page.read(&mut piece).expect("an event arrives") > 0);
+                        fetch_gzip(&mut asking, "/settings/storages/nas1", token);
+                    }
+                });
+            }
+        });
+        times.push(begun.elapsed());
+    }
+    cell("a change, until 500 open pages show it", median_ms(&times));
+}
+
+/// Discards the data received so far.
+fn drain(page: &mut HttpsStream) {
+    page.sock.set_nonblocking(true).expect("a socket can be so");
+    let mut piece = [0; 4096];
+    while page.read(&mut piece).is_ok_and(|length| length > 0) {}
+    page.sock.set_nonblocking(false).expect("a socket can be so");
+}
+
+/// Measures the time from a sign-in link to the page, and to the first paint, in a real browser.
+fn measure_browser(agent: &Agent, cell: &mut impl FnMut(&str, String)) {
+    if !peerage_tests::skip::is_installed("chromedriver") {
+        return eprintln!("  not measured: chromedriver is not installed");
+    }
+    let mut browser = Browser::start();
+    let (mut links, mut paints) = (Vec::new(), Vec::new());
+    for _ in 0..VISITS {
+        let begun = Instant::now();
+        browser.sign_in(agent);
+        links.push(begun.elapsed());
+        browser.open("/");
+        // The browser reports the paint timing with a short delay.
+        let script = "return performance.getEntriesByName('first-contentful-paint')[0]?.startTime";
+        let paint =
+            until("the page is painted", SOON, || browser.run_script(script), Value::is_number);
+        paints.push(Duration::from_secs_f64(paint.as_f64().unwrap_or_default() / 1e3));
+    }
+    cell("from `peerage ui` to the page in Chromium", median_ms(&links));
+    cell("first paint of the first page in Chromium", median_ms(&paints));
+}

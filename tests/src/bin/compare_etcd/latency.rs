@@ -1,0 +1,96 @@
+//! Measures single-write latency: until acknowledged, and until visible on all nodes.
+
+use std::time::{Duration, Instant};
+
+use peerage_tests::comparison::{BenchResults, Unit};
+use peerage_tests::stats::quantile;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::side::{Client, StoreUnderTest};
+
+/// Number of measured writes.
+const WRITES: u64 = 300;
+
+/// Number of unmeasured warm-up writes.
+const WARMUP_WRITES: u64 = 20;
+
+/// Interval between writes, so that they do not overlap.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Timeout for one write to reach all nodes.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The key of all these writes.
+const KEY: &str = "bench/one";
+
+/// Returns `number` padded to 256 bytes.
+fn value(number: u64) -> String {
+    format!("{number:0256}")
+}
+
+/// Times writes on each node in turn.
+pub(crate) async fn measure_latency(side: &impl StoreUnderTest, figures: &mut BenchResults) {
+    let (sender, mut seen) = mpsc::unbounded_channel();
+    let mut watches = JoinSet::new();
+    let mut clients = Vec::new();
+    for node in 0..side.nodes() {
+        let client = side.client(node).await.expect("it answers");
+        let mut watch = client.watch(KEY).await;
+        let sender = sender.clone();
+        watches.spawn_local(async move {
+            while let Some(numbers) = watch.next().await {
+                let now = Instant::now();
+                for number in numbers {
+                    // The receiver is dropped when the measurement ends.
+                    let _ = sender.send((number, now));
+                }
+            }
+        });
+        clients.push(side.client(node).await.expect("it answers"));
+    }
+    let (mut acknowledged, mut shown, mut on_all) = (Vec::new(), Vec::new(), Vec::new());
+    for number in 0..WARMUP_WRITES + 2 * WRITES {
+        sleep(PAUSE).await;
+        let at = number as usize % clients.len();
+        let client = &mut clients[at];
+        let started = Instant::now();
+        let by_all = number >= WARMUP_WRITES + WRITES;
+        if !by_all {
+            client.write(KEY, &value(number)).await;
+        } else if !client.write_on_all(KEY, &value(number)).await {
+            break;
+        }
+        let took = started.elapsed();
+        let mut last = started;
+        let mut missing = side.nodes();
+        while missing > 0 {
+            let next = timeout(WRITE_TIMEOUT, seen.recv()).await.expect("all see it in time");
+            let (seen, at) = next.expect("the watches go on");
+            if seen == number {
+                last = last.max(at);
+                missing -= 1;
+            }
+        }
+        match number {
+            _ if number < WARMUP_WRITES => {}
+            _ if by_all => on_all.push(took.as_secs_f64()),
+            _ => {
+                acknowledged.push(took.as_secs_f64());
+                shown.push((last - started).as_secs_f64());
+            }
+        }
+    }
+    let rows = [
+        ("one 256 B write, acknowledged (peerage: on one disk, etcd: on most)", acknowledged),
+        ("one 256 B write, shown by all", shown),
+        ("one 256 B write, acknowledged by all", on_all),
+    ];
+    for (row, times) in rows {
+        if !times.is_empty() {
+            figures.add(&format!("{row}, p50"), Unit::Seconds, vec![quantile(&times, 0.5)]);
+            figures.add(&format!("{row}, p99"), Unit::Seconds, vec![quantile(&times, 0.99)]);
+        }
+    }
+}

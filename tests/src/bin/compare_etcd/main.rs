@@ -1,0 +1,103 @@
+//! Benchmarks peerage against etcd, alternating the same writes between them with the same client.
+//!
+//! `cargo run --profile dist --features bench --bin compare_etcd -- [--nodes 3,10] [--rows
+//! one,sustained] [--runs 5]`. Requires Debian's `etcd-server` package, or another etcd 3 in
+//! `PATH`. Each system is accessed through its native API: peerage with JSON over its socket, etcd
+//! with gRPC. etcd runs with default settings, without TLS.
+
+mod bulk;
+mod connection;
+mod etcd;
+mod latency;
+mod peerage;
+mod side;
+mod sustained;
+
+use std::process::ExitCode;
+use std::thread;
+
+use clap::Parser;
+use peerage_tests::arguments::at_least;
+use peerage_tests::comparison::{BenchResults, Comparison, OURS};
+use tokio::runtime;
+use tokio::task::LocalSet;
+
+use etcd::Etcd;
+use peerage::Peerage;
+
+/// The groups of rows, in the order in which they are measured.
+const ROWS: [&str; 3] = ["one", "sustained", "many"];
+
+/// Benchmark peerage against etcd.
+#[derive(Debug, Parser)]
+struct EtcdBenchArgs {
+    /// Cluster sizes to measure, at least three nodes each
+    #[arg(long, value_delimiter = ',', default_value = "3,10", value_parser = at_least(3))]
+    nodes: Vec<usize>,
+    /// Groups of rows to measure
+    #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
+    rows: Vec<String>,
+    /// Number of runs for each measurement
+    #[arg(long, default_value = "5", value_parser = at_least(1))]
+    runs: usize,
+}
+
+fn main() -> ExitCode {
+    let plan = EtcdBenchArgs::parse();
+    let etcd = match etcd::version() {
+        Ok(version) => version,
+        Err(error) => {
+            eprintln!("etcd does not run (Debian package etcd-server): {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let runtime = runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("a runtime can be made");
+    let mut comparison = Comparison::against("etcd");
+    for &nodes in &plan.nodes {
+        let [ours, theirs] = LocalSet::new().block_on(&runtime, measure(nodes, &plan));
+        comparison.add(OURS, nodes, ours);
+        comparison.add("etcd", nodes, theirs);
+    }
+    println!("{comparison}");
+    println!(
+        "Medians of {} runs, least and most in brackets. {etcd}; {} cores.",
+        plan.runs,
+        thread::available_parallelism().map_or(1, usize::from)
+    );
+    ExitCode::SUCCESS
+}
+
+/// Measures all selected rows, each group on an empty cluster. The systems alternate after each
+/// run, because the speed of a shared machine varies from minute to minute.
+async fn measure(nodes: usize, plan: &EtcdBenchArgs) -> [BenchResults; 2] {
+    let [mut ours, mut theirs] =
+        [OURS, "etcd"].map(|side| BenchResults::new(format!("{side} at {nodes}")));
+    for row in &plan.rows {
+        match row.as_str() {
+            "one" => {
+                for _ in 0..plan.runs {
+                    latency::measure_latency(&Peerage::start_cluster(nodes), &mut ours).await;
+                    latency::measure_latency(&Etcd::start_cluster(nodes), &mut theirs).await;
+                }
+            }
+            "sustained" => {
+                let (peerage, etcd) = (Peerage::start_cluster(nodes), Etcd::start_cluster(nodes));
+                for connections in sustained::CONNECTIONS {
+                    for run in 0..plan.runs {
+                        sustained::measure_throughput(&peerage, connections, run, &mut ours).await;
+                        sustained::measure_throughput(&etcd, connections, run, &mut theirs).await;
+                    }
+                }
+            }
+            _ => {
+                for _ in 0..plan.runs {
+                    bulk::measure_bulk(Peerage::start_cluster(nodes), &mut ours).await;
+                    bulk::measure_bulk(Etcd::start_cluster(nodes), &mut theirs).await;
+                    bulk::measure_atomic_import(Peerage::start_cluster(nodes), &mut ours).await;
+                }
+            }
+        }
+    }
+    [ours, theirs]
+}

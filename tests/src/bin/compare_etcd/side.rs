@@ -1,0 +1,110 @@
+//! The interface that both compared systems implement.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use crate::connection::WatchStream;
+
+/// Timeout for reaching a measured state.
+const STATE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Interval between polls. Polling competes with the nodes for CPU.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A replicated store under test. Each node is a process with a disk, identified by index.
+pub(crate) trait StoreUnderTest {
+    /// The client for one node.
+    type Client: Client + 'static;
+
+    /// Returns the number of nodes.
+    fn nodes(&self) -> usize;
+
+    /// Connects with a node.
+    async fn client(&self, node: usize) -> io::Result<Self::Client>;
+
+    /// Returns a node that can be killed without stalling the others.
+    async fn victim(&self) -> usize;
+
+    /// Kills a node.
+    fn kill(&mut self, node: usize);
+
+    /// Restarts a node with its data, without waiting for it to respond.
+    fn start(&mut self, node: usize);
+
+    /// Returns the process ID of a node.
+    fn pid(&self, node: usize) -> u32;
+}
+
+/// A connection to one node, for sequential requests.
+pub(crate) trait Client {
+    /// Writes a value; returns once it is acknowledged.
+    async fn write(&mut self, key: &str, value: &str);
+
+    /// Writes all key-value pairs atomically.
+    async fn write_many(&mut self, documents: Vec<(String, String)>);
+
+    /// Like [`Client::write`], but waits for all nodes to acknowledge. Returns false if
+    /// unsupported.
+    async fn write_on_all(&mut self, key: &str, value: &str) -> bool;
+
+    /// Returns a fingerprint that is equal on nodes with the same data.
+    async fn fingerprint(&mut self) -> io::Result<String>;
+
+    /// Streams the values written under `key` from now on, as this node applies them.
+    async fn watch(self, key: &str) -> WatchStream;
+}
+
+/// Returns the fingerprint of a node's data, or `None` if the node does not respond.
+pub(crate) async fn node_fingerprint(side: &impl StoreUnderTest, node: usize) -> Option<String> {
+    side.client(node).await.ok()?.fingerprint().await.ok()
+}
+
+/// Returns the time from `started` until all nodes except `away` have converged.
+///
+/// # Panics
+/// On timeout.
+pub(crate) async fn until_converged_except(
+    side: &impl StoreUnderTest,
+    away: Option<usize>,
+    started: Instant,
+) -> Duration {
+    let mut clients = Vec::new();
+    for node in (0..side.nodes()).filter(|node| Some(*node) != away) {
+        let client = loop {
+            match side.client(node).await {
+                Ok(client) => break client,
+                Err(_) => wait_next_poll(started).await,
+            }
+        };
+        clients.push(client);
+    }
+    loop {
+        let mut states = Vec::new();
+        for client in &mut clients {
+            states.push(client.fingerprint().await.ok());
+        }
+        if states[0].is_some() && states.iter().all(|state| *state == states[0]) {
+            return started.elapsed();
+        }
+        wait_next_poll(started).await;
+    }
+}
+
+/// Returns the time from `started` until all nodes have converged.
+///
+/// # Panics
+/// As [`until_converged_except`].
+pub(crate) async fn until_converged(side: &impl StoreUnderTest, started: Instant) -> Duration {
+    until_converged_except(side, None, started).await
+}
+
+/// Sleeps until the next poll.
+///
+/// # Panics
+/// If the timeout has elapsed since `started`.
+pub(crate) async fn wait_next_poll(started: Instant) {
+    assert!(started.elapsed() < STATE_TIMEOUT, "the nodes never got there");
+    sleep(POLL_INTERVAL).await;
+}

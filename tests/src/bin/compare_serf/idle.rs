@@ -1,0 +1,49 @@
+//! Measures the resource use of an idle agent.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_tests::process::{
+    anon_rss_bytes, cpu_seconds, network_bytes, network_packets, rss_bytes,
+};
+
+use crate::side::{MembershipUnderTest, wait_all_live};
+use peerage_tests::comparison::{BenchResults, Unit};
+
+/// Time before a fleet counts as idle.
+const SETTLE: Duration = Duration::from_secs(30);
+
+/// Duration of one run. Each agent exchanges node metadata once in this time.
+const WINDOW: Duration = Duration::from_secs(30);
+
+/// Samples the kernel's counters before and after a period without activity.
+pub(crate) fn measure_idle(
+    side: &mut impl MembershipUnderTest,
+    runs: usize,
+    figures: &mut BenchResults,
+) {
+    wait_all_live(side);
+    thread::sleep(SETTLE);
+    let pids: Vec<_> = (0..side.hosts()).map(|host| side.pid(host)).collect();
+    let (mut cpu, mut rss, mut traffic, mut packets) = (vec![], vec![], vec![], vec![]);
+    let mut own = Vec::new();
+    for _ in 0..runs {
+        let read = |of: fn(u32) -> f64| pids.iter().map(|&pid| of(pid)).sum::<f64>();
+        let (cpu_before, traffic_before) = (read(cpu_seconds), read(network_bytes));
+        let packets_before = read(network_packets);
+        let started = Instant::now();
+        thread::sleep(WINDOW);
+        // Sum over all agents, because kernel ticks are too coarse for a single one.
+        let per_agent = started.elapsed().as_secs_f64() * pids.len() as f64;
+        cpu.push((read(cpu_seconds) - cpu_before) / per_agent * 100.0);
+        traffic.push((read(network_bytes) - traffic_before) / per_agent);
+        packets.push((read(network_packets) - packets_before) / per_agent);
+        rss.push(read(rss_bytes) / pids.len() as f64);
+        own.push(read(anon_rss_bytes) / pids.len() as f64);
+    }
+    figures.add("idle, per agent: CPU", Unit::Percent, cpu);
+    figures.add("idle, per agent: memory (RSS)", Unit::Bytes, rss);
+    figures.add("idle, per agent: memory that is in no file", Unit::Bytes, own);
+    figures.add("idle, per agent: network, in and out", Unit::BytesPerSecond, traffic);
+    figures.add("idle, per agent: packets, in and out", Unit::PacketsPerSecond, packets);
+}

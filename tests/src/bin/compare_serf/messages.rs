@@ -1,0 +1,83 @@
+//! Measures broadcast latency.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_tests::stats::quantile;
+
+use crate::side::{MembershipUnderTest, wait_all_live};
+use peerage_tests::comparison::{BenchResults, Unit};
+
+/// Number of messages, sent sequentially from rotating hosts.
+const MESSAGES: u64 = 100;
+
+/// Payload size, in bytes.
+pub(crate) const MESSAGE_BYTES: usize = 256;
+
+/// Interval between messages, so that they do not overlap.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// After this time a message that has not reached all counts as lost.
+const LOST_AFTER: Duration = Duration::from_secs(10);
+
+/// A reader ends after this time without any message. A single lost message must not end it, or
+/// else all later messages would be lost as well.
+const SILENT_AFTER: Duration = Duration::from_secs(3 * LOST_AFTER.as_secs());
+
+/// Measures the time from just before sending a message until the last agent has delivered it.
+pub(crate) fn measure_broadcast(side: &mut impl MembershipUnderTest, figures: &mut BenchResults) {
+    wait_all_live(side);
+    let hosts = side.hosts();
+    let (sender, seen) = mpsc::channel();
+    let mut inboxes: Vec<_> = (0..hosts).map(|host| side.inbox(host)).collect();
+    let (mut took, mut lost) = (Vec::new(), 0);
+    thread::scope(|scope| {
+        for inbox in &mut inboxes {
+            let sender = sender.clone();
+            scope.spawn(move || {
+                while let Some(number) = inbox.next(SILENT_AFTER) {
+                    // The receiver is dropped when the measurement ends.
+                    if sender.send((number, Instant::now())).is_err() || number + 1 == MESSAGES {
+                        return;
+                    }
+                }
+            });
+        }
+        for number in 0..MESSAGES {
+            thread::sleep(PAUSE);
+            let started = Instant::now();
+            side.send(number as usize % hosts, number);
+            match last_arrival(&seen, number, hosts, started) {
+                Some(last) => took.push((last - started).as_secs_f64()),
+                None => lost += 1,
+            }
+        }
+    });
+    assert!(!took.is_empty(), "{}: not one message arrived on all", side.name());
+    let p99 = quantile(&took, 0.99);
+    figures.add("a 256 B message to all, median", Unit::Seconds, vec![quantile(&took, 0.5)]);
+    figures.add("a 256 B message to all, 99th percentile", Unit::Seconds, vec![p99]);
+    let row = format!("messages of {MESSAGES} that did not reach all within 10 s");
+    figures.add(&row, Unit::Count, vec![f64::from(lost)]);
+}
+
+/// Returns when the last host received message `number`, or `None` if any host missed the deadline.
+fn last_arrival(
+    seen: &mpsc::Receiver<(u64, Instant)>,
+    number: u64,
+    hosts: usize,
+    started: Instant,
+) -> Option<Instant> {
+    let mut last = started;
+    let mut missing = hosts;
+    while missing > 0 {
+        let left = LOST_AFTER.saturating_sub(started.elapsed());
+        let (message, at) = seen.recv_timeout(left).ok()?;
+        if message == number {
+            last = last.max(at);
+            missing -= 1;
+        }
+    }
+    Some(last)
+}

@@ -1,0 +1,112 @@
+//! The interface that both compared systems implement.
+
+use std::time::{Duration, Instant};
+use std::{iter, thread};
+
+/// Timeout for reaching a measured state.
+const STATE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Pause between polling rounds, per agent, so that polling takes the same share of the CPU at
+/// every cluster size.
+const PAUSE_PER_AGENT: Duration = Duration::from_micros(500);
+
+/// A membership system under test, with one agent on each lab host. Hosts are identified by index.
+pub(crate) trait MembershipUnderTest {
+    /// Returns the name of the system.
+    fn name(&self) -> &'static str;
+
+    /// Returns the number of hosts.
+    fn hosts(&self) -> usize;
+
+    /// Replaces the agent on `host` with a new standalone one and waits until it responds. The
+    /// agent on host 0 is the join target.
+    fn start_fresh(&mut self, host: usize);
+
+    /// Makes the agent on `host` join the one on host 0.
+    fn join(&mut self, host: usize);
+
+    /// Makes the agent on `host` leave permanently.
+    fn leave(&mut self, host: usize);
+
+    /// Restarts an agent with its data, without waiting for it to respond.
+    fn start(&mut self, host: usize);
+
+    /// Kills an agent with SIGKILL.
+    fn kill(&mut self, host: usize);
+
+    /// Requests a graceful stop, without waiting.
+    fn stop(&mut self, host: usize);
+
+    /// Waits for an agent to exit after a stop request.
+    fn wait_for_exit(&mut self, host: usize);
+
+    /// Returns the process ID of a host's agent.
+    fn pid(&self, host: usize) -> u32;
+
+    /// Returns the number of members that an agent considers live, including itself: all but those
+    /// that are down, failed or left. Returns `None` if it does not respond yet.
+    fn live_members(&mut self, host: usize) -> Option<usize>;
+
+    /// Returns the total number of times that any agent has declared another down.
+    fn down_count(&mut self) -> usize;
+
+    /// Sends a message with this number and [`messages::MESSAGE_BYTES`](crate::messages) bytes
+    /// from a host to all.
+    fn send(&mut self, host: usize, number: u64);
+
+    /// Subscribes to the messages that arrive on a host.
+    fn inbox(&mut self, host: usize) -> Box<dyn Inbox>;
+}
+
+/// Receives the messages that arrive on one host.
+pub(crate) trait Inbox: Send {
+    /// Returns the number of the next message. Returns `None` on timeout, which ends the stream.
+    fn next(&mut self, timeout: Duration) -> Option<u64>;
+}
+
+/// Returns the time from `started` until each of `hosts` has counted `members` live members. A host
+/// is no longer polled once it has.
+///
+/// # Panics
+/// On timeout.
+pub(crate) fn until_member_count(
+    side: &mut impl MembershipUnderTest,
+    hosts: impl IntoIterator<Item = usize>,
+    members: usize,
+    started: Instant,
+) -> Duration {
+    let mut waiting: Vec<_> = hosts.into_iter().collect();
+    while !waiting.is_empty() {
+        if started.elapsed() > STATE_TIMEOUT {
+            let seen: Vec<_> =
+                waiting.iter().map(|&host| (host, side.live_members(host))).collect();
+            panic!("{}: {seen:?} never counted {members}", side.name());
+        }
+        waiting.retain(|&host| side.live_members(host) != Some(members));
+        if !waiting.is_empty() {
+            thread::sleep(PAUSE_PER_AGENT * u32::try_from(side.hosts()).unwrap_or(u32::MAX));
+        }
+    }
+    started.elapsed()
+}
+
+/// Waits until every agent sees all members as live.
+pub(crate) fn wait_all_live(side: &mut impl MembershipUnderTest) {
+    let hosts = side.hosts();
+    until_member_count(side, 0..hosts, hosts, Instant::now());
+}
+
+/// Yields a different host for each run, never host 0.
+pub(crate) fn victims(hosts: usize, runs: usize) -> impl Iterator<Item = usize> {
+    let mut next = 0;
+    iter::from_fn(move || {
+        next = (next + 7) % (hosts - 1);
+        Some(next + 1)
+    })
+    .take(runs)
+}
+
+/// All hosts but one.
+pub(crate) fn others(hosts: usize, one: usize) -> impl Iterator<Item = usize> {
+    (0..hosts).filter(move |host| *host != one)
+}

@@ -1,0 +1,100 @@
+//! Runs the privileged helper as a child process of a test.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::agent::die_with_parent;
+use crate::netlab::Namespace;
+use crate::wait::{SOON, until};
+use crate::{Agent, command};
+
+/// A `peerage helper` process for one agent. It dies with the test that started it.
+#[derive(Debug)]
+pub struct HelperProcess {
+    socket: PathBuf,
+    config: PathBuf,
+    host: Option<HelperHost>,
+    child: Option<Child>,
+}
+
+/// A lab host with one private directory. All other files are shared with this machine.
+#[derive(Debug)]
+pub struct HelperHost {
+    /// The host's network namespace.
+    pub network: Arc<Namespace>,
+    /// The real path of the private directory.
+    pub folder: PathBuf,
+    /// The path at which the helper sees that directory.
+    pub mount_point: PathBuf,
+}
+
+impl HelperProcess {
+    /// Starts a helper on the socket that `agent` expects, with `list` as its allowlist.
+    pub fn start_for(agent: &Agent, list: &str) -> Self {
+        Self::start_on(None, agent, list)
+    }
+
+    /// Like [`HelperProcess::start_for`], on a lab host.
+    pub fn start_on(host: Option<HelperHost>, agent: &Agent, list: &str) -> Self {
+        let (socket, file) = (agent.file("hands.sock"), agent.file("hands.toml"));
+        let mut helper = Self { socket, config: file, host, child: None };
+        helper.set_allowlist(list);
+        helper.start();
+        helper
+    }
+
+    /// Replaces the allowlist.
+    pub fn set_allowlist(&self, list: &str) {
+        let new = self.config.with_extension("new");
+        fs::write(&new, list).expect("a folder of the test can be written");
+        let mode = fs::Permissions::from_mode(0o644);
+        fs::set_permissions(&new, mode).expect("a file of the test can be changed");
+        fs::rename(&new, &self.config).expect("a folder of the test can be written");
+    }
+
+    /// Starts the process and waits until it listens.
+    pub fn start(&mut self) {
+        // A stale socket would make the wait below succeed too early.
+        let _ = fs::remove_file(&self.socket);
+        let mut helper = command::peerage();
+        helper.arg("hands").arg("--config").arg(&self.config).arg("--listen").arg(&self.socket);
+        helper.stdin(Stdio::null());
+        if let Some(host) = &self.host {
+            host.network.enter(&mut helper);
+            Namespace::bind_mount(&mut helper, &host.folder, &host.mount_point);
+        }
+        die_with_parent(&mut helper);
+        self.child = Some(helper.spawn().expect("it starts"));
+        until("it listens", SOON, || self.socket.exists(), |exists| *exists);
+    }
+
+    /// Kills the helper, but not the commands that it started.
+    pub fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            child.kill().expect("a child can be killed");
+            child.wait().expect("a child can be waited for");
+        }
+    }
+}
+
+impl Drop for HelperProcess {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+impl Agent {
+    /// Returns the reason that `settings status` gives for a document not being applied on this
+    /// node, or null if it is applied.
+    pub fn why_not_in_use(&self, path: &str) -> Value {
+        let status = self.cli(&["settings", "status", path, "--json"]).assert_exit(0).json();
+        let own = status.as_array().into_iter().flatten().find(|node| node["name"] == self.name());
+        let first = own.and_then(|own| own["uses"].get(0));
+        first.map_or("nothing uses it".into(), |one| one["why"].clone())
+    }
+}

@@ -1,0 +1,120 @@
+//! Peer authorization and message dispatch in a simulated process.
+
+use peerage_proto::id::NodeId;
+use peerage_proto::replica::SignedChange;
+use peerage_proto::roster::{self, Member, MembershipState};
+use peerage_proto::time::Now;
+
+use super::session::PartHeader;
+use super::{DeferredAction, Effect, Process};
+use crate::sim::injected_bugs::InjectedBug;
+use crate::sim::network::Body;
+
+impl Process {
+    /// Handles a message from the network. The sender is already authenticated, as it would be by
+    /// QUIC.
+    pub fn receive(
+        &mut self,
+        from: NodeId,
+        vouched: Vec<SignedChange>,
+        body: Body,
+        now: Now,
+    ) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.authenticate(from, vouched, body, now, &mut effects);
+        self.drive_pipeline(now, &mut effects);
+        effects
+    }
+
+    /// Merges the admissions that an unknown sender presents, one at a time and only if a member
+    /// wrote them. Then handles its message.
+    pub(super) fn authenticate(
+        &mut self,
+        from: NodeId,
+        vouched: Vec<SignedChange>,
+        body: Body,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.is_parked() {
+            return;
+        }
+        let mut vouched = vouched.into_iter();
+        if self.roster.member(&from).is_none()
+            && let Some(change) = vouched.find(|change| self.trusts(change.dot.writer.node))
+        {
+            let change = verify_change(&change);
+            self.proofs.insert(change.dot);
+            self.pipeline.merge_proof([change], false, now);
+            let vouched = vouched.collect();
+            return self.pipeline.reply_after_commit(DeferredAction::Authenticate {
+                from,
+                vouched,
+                body,
+            });
+        }
+        self.dispatch(from, body, now, effects);
+    }
+
+    fn dispatch(&mut self, from: NodeId, body: Body, now: Now, effects: &mut Vec<Effect>) {
+        let standing = self.roster.member(&from).map(|m| &m.standing);
+        match standing {
+            Some(MembershipState::Removed(_))
+                if self.bug != Some(InjectedBug::AdmitsRemovedNodes) =>
+            {
+                // Two nodes that removed each other must not refuse each other's refusals for ever.
+                if !matches!(body, Body::Refusal(_)) {
+                    self.refuse(from);
+                }
+                return;
+            }
+            Some(MembershipState::Left(_)) => return,
+            None if !self.trusts(from) => return,
+            _ => {}
+        }
+        effects.push(Effect::Admit(from));
+        match body {
+            Body::Push(change, floor) => {
+                if self.replica().gc_watermark().descends_from(floor) {
+                    self.merge([change], now);
+                }
+            }
+            Body::Refusal(change) => self.merge([change], now),
+            Body::GcRequest(question) => self.handle_gc_request(from, question),
+            Body::GcResponse(cut, answer) => {
+                self.handle_gc_response(from, cut, answer, now, effects)
+            }
+            Body::Part { session, from_run, to_run, index, part } => {
+                let place = PartHeader { from, session, from_run, to_run, index };
+                self.handle_part(place, part, now, effects);
+            }
+        }
+    }
+
+    /// Returns whether `node` is trusted, as all current members are. Before joining, unknown nodes
+    /// are trusted too, since this node knows no members and dialled the seed itself.
+    fn trusts(&self, node: NodeId) -> bool {
+        self.roster.member(&node).map_or(!self.joined, Member::is_current)
+    }
+
+    /// Sends a removed node the change that removed it, once that is stored here.
+    fn refuse(&mut self, to: NodeId) {
+        let document = self.replica().document(&roster::member_path(&to));
+        let removal = document.and_then(|d| d.fields().find(|(f, _, _)| f.as_str() == "removed"));
+        if let Some((_, _, change)) = removal {
+            let body = Body::Refusal(change.clone());
+            self.pipeline.reply_after_commit(DeferredAction::Send { to, body });
+        }
+    }
+
+    pub(super) fn merge(&mut self, changes: impl IntoIterator<Item = SignedChange>, now: Now) {
+        let changes = changes.into_iter().map(|change| verify_change(&change));
+        // A change that arrives before its dependencies is buffered until they do.
+        self.pipeline.merge(changes, false, now);
+    }
+}
+
+/// Verifies a received change. Simulated hosts never forge, so a failure is a bug.
+fn verify_change(sent: &SignedChange) -> SignedChange {
+    SignedChange::verify(sent.bytes()).expect("what a host sends is signed by its writer")
+}

@@ -1,0 +1,198 @@
+//! Checks after the faults have ended: all members converge on the state that was written.
+
+use std::collections::BTreeSet;
+
+use peerage_proto::replica::{Document, Dot, Field, Path, Replica};
+use peerage_proto::roster::{MembershipState, is_same_name};
+
+use super::{Simulation, operators};
+use crate::sim::host::HostState;
+use crate::sim::invariant::{Invariant, InvariantViolation, ensure};
+use crate::sim::network::HostId;
+use crate::sim::process::Process;
+use crate::sim::reference::VisibleDocument;
+
+/// Checks all invariants of a simulation that has become idle.
+///
+/// # Errors
+/// The first invariant that is violated.
+pub(super) fn check(world: &Simulation) -> Result<(), InvariantViolation> {
+    let members = largest_member_group(world);
+    let known = check_replicated(world, &members)?;
+    for (id, process) in &members {
+        check_removals(world, *id, process)?;
+        check_unique_names(*id, process)?;
+        check_matches_reference(world, *id, process, &known)?;
+        check_history_evicted(*id, process)?;
+    }
+    Ok(())
+}
+
+/// Returns the largest group of running members that know each other. This excludes removed nodes,
+/// and nodes whose admission no other member learned of. That happens if the admission was lost
+/// with the only disk that held it, or was written by a node that had unknowingly been removed:
+/// other members accept none of the nodes that it admitted.
+fn largest_member_group(world: &Simulation) -> Vec<(HostId, &Process)> {
+    let running = world.host_ids().filter_map(|id| Some((id, world.hosts[id.0].member()?)));
+    let mut rest: Vec<(HostId, &Process)> = running.collect();
+    let knows = |a: &Process, b: HostId| a.roster().is_current(&world.hosts[b.0].node_id());
+    let mut largest: Vec<(HostId, &Process)> = Vec::new();
+    while let Some(first) = rest.pop() {
+        let mut group = vec![first];
+        let mut next = 0;
+        while let Some((id, process)) = group.get(next).copied() {
+            let mutual =
+                |(other, its): &(HostId, &Process)| knows(process, *other) && knows(its, id);
+            let (met, others) = rest.into_iter().partition(mutual);
+            rest = others;
+            group.extend::<Vec<_>>(met);
+            next += 1;
+        }
+        if group.len() > largest.len() {
+            largest = group;
+        }
+    }
+    largest.sort_by_key(|(id, _)| *id);
+    largest
+}
+
+/// Checks that every member has each change that any member has, and returns those changes.
+fn check_replicated(
+    world: &Simulation,
+    members: &[(HostId, &Process)],
+) -> Result<BTreeSet<Dot>, InvariantViolation> {
+    let mut known = BTreeSet::new();
+    for (dot, entry) in world.ledger.entries() {
+        let (holding, mut lacking): (Vec<HostId>, Vec<HostId>) =
+            members.iter().map(|(id, _)| *id).partition(|id| world.hosts[id.0].disk.contains(dot));
+        lacking.retain(|id| !world.hosts[id.0].disk.has_closed(dot));
+        if holding.is_empty() {
+            continue;
+        }
+        known.insert(*dot);
+        let promise = match world.hosts[entry.writer.0].state {
+            HostState::Destroyed => Invariant::Equality,
+            _ => Invariant::AcknowledgedMeansKept,
+        };
+        ensure(promise, lacking.is_empty(), || {
+            let names =
+                |ids: &[HostId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+            format!("{:?} is on {}, not on {}", entry.change, names(&holding), names(&lacking))
+        })?;
+    }
+    Ok(known)
+}
+
+fn check_matches_reference(
+    world: &Simulation,
+    id: HostId,
+    process: &Process,
+    known: &BTreeSet<Dot>,
+) -> Result<(), InvariantViolation> {
+    let host = &world.hosts[id.0];
+    let stored = host.stored_replica(world.time_ms, world.limits.clone());
+    let paths: BTreeSet<&Path> = world.ledger.entries().map(|(_, e)| &e.change.path).collect();
+    for path in paths {
+        let expected = VisibleDocument::by_definition(&world.ledger, known, path);
+        let shown =
+            |replica: &Replica| replica.document(path).map(VisibleDocument::of).unwrap_or_default();
+        let found = shown(process.replica());
+        ensure(Invariant::AlwaysWritable, found == expected, || {
+            format!("{id} shows {path} as\n  {found:?}\nand what was written is\n  {expected:?}")
+        })?;
+        let found = shown(&stored);
+        ensure(Invariant::AcknowledgedMeansKept, found == expected, || {
+            format!("started again, {id} shows {path} as\n  {found:?}\nnot as\n  {expected:?}")
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks that the settings stay within the quota while there is history to evict. Changes above a
+/// sequence gap are exempt: if they were evicted, they would be mistaken for new ones on
+/// redelivery.
+fn check_history_evicted(id: HostId, process: &Process) -> Result<(), InvariantViolation> {
+    let replica = process.replica();
+    let (counted, found) = (replica.count(), replica.documents("").count());
+    ensure(Invariant::AlwaysWritable, counted == found, || {
+        format!("{id} counts {counted} settings, and shows {found}")
+    })?;
+    let room = replica.usage();
+    let paths = operators::PATHS.iter().filter_map(|path| replica.document(&path.parse().ok()?));
+    let history = paths.flat_map(Document::history).filter(|(_, stands)| !stands);
+    let is_seen =
+        |dot: &Dot| replica.vector().covers(dot) || replica.gc_watermark().has_closed(&dot.writer);
+    let kept = history.filter(|(change, _)| is_seen(&change.dot)).count();
+    ensure(Invariant::AlwaysWritable, kept == 0 || room.settings.total() <= room.limit, || {
+        format!("{id} keeps {kept} history changes beyond its quota: {room:?}")
+    })
+}
+
+/// Computes a lower and an upper bound on the live bytes by brute force. The lower bound counts
+/// changes with a visible value, minus values that could be omitted. The upper bound counts all
+/// changes that are not fully superseded.
+pub(super) fn live_bytes_bounds(replica: &Replica) -> (usize, usize) {
+    let (mut shows, mut stands) = (0, 0);
+    for path in operators::PATHS {
+        let path: Path = path.parse().expect("the paths are well-formed");
+        let Some(document) = replica.document(&path) else { continue };
+        for (change, holds) in document.history() {
+            let shown = document.fields().any(|(_, _, shown)| shown.dot == change.dot);
+            let stands_in = |field: &Field| {
+                document.siblings(field.as_str()).any(|sibling| sibling.dot == change.dot)
+            };
+            let superseded = change.set.keys().filter(|field| !stands_in(field));
+            let idle: usize = superseded.map(|field| change.omittable_bytes(field)).sum();
+            shows += if shown { change.size_bytes() - idle } else { 0 };
+            stands += if holds { change.size_bytes() } else { 0 };
+        }
+    }
+    (shows, stands)
+}
+
+/// Checks that a node removed in this roster does not continue as a member if it can learn of the
+/// removal, and that the roster reflects every removal on disk.
+fn check_removals(
+    world: &Simulation,
+    id: HostId,
+    process: &Process,
+) -> Result<(), InvariantViolation> {
+    let removed =
+        process.roster().all().filter(|m| matches!(m.standing, MembershipState::Removed(_)));
+    let removed: BTreeSet<_> = removed.map(|m| m.id).collect();
+    let own = world.hosts[id.0].node_id();
+    for host in world.host_ids().filter(|h| removed.contains(&world.hosts[h.0].node_id())) {
+        let goes_on = world.hosts[host.0].member().is_some_and(|p| p.peers().contains(&own));
+        ensure(Invariant::RemovedStaysRemoved, !goes_on, || {
+            format!("{id} knows that {host} was removed, and {host} goes on as a member")
+        })?;
+    }
+    for (dot, entry) in world.ledger.entries() {
+        let removal = entry.change.path.as_str().starts_with("@member/")
+            && entry.change.set.contains_key("removed");
+        if removal && world.hosts[id.0].disk.contains(dot) {
+            let node = entry.change.path.as_str().trim_start_matches("@member/").parse().ok();
+            let out = node.is_some_and(|node| removed.contains(&node));
+            ensure(Invariant::RemovedStaysRemoved, out, || {
+                format!("{id} holds {:?}, and its roster does not", entry.change)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn check_unique_names(id: HostId, process: &Process) -> Result<(), InvariantViolation> {
+    let mut taken = BTreeSet::new();
+    for member in process.roster().current() {
+        ensure(Invariant::NamesAreUnique, taken.insert(member.name.to_ascii_lowercase()), || {
+            format!("{id} shows two members as {}", member.name)
+        })?;
+        let mut claims =
+            process.roster().current().filter(|m| is_same_name(&m.given_name, &member.given_name));
+        let earlier = claims.any(|m| (m.claim, m.id) < (member.claim, member.id));
+        ensure(Invariant::NamesAreUnique, earlier != (member.name == member.given_name), || {
+            format!("{id} shows {} as {}", member.given_name, member.name)
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! Collects the member state changes that agents report in their event streams.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::agent::Agent;
+
+/// Timeout for reading an event.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A state change of one node, as reported by another.
+#[derive(Debug, Clone)]
+pub struct StateReport {
+    /// The reporting node.
+    pub reporter: String,
+    /// The node whose state changed.
+    pub subject: String,
+    /// `alive`, `suspect`, `down`, `stopped`.
+    pub kind: String,
+    /// The agent's timestamp.
+    pub at: String,
+    /// The event message.
+    pub message: String,
+}
+
+impl fmt::Display for StateReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} says: {}", self.at, self.reporter, self.message)
+    }
+}
+
+/// The state changes that some agents have reported since this value was created.
+#[derive(Debug)]
+pub struct StateReports {
+    /// The last event that was read, by agent.
+    read: Vec<Option<String>>,
+    all: Vec<StateReport>,
+}
+
+impl StateReports {
+    /// Starts collecting, ignoring earlier events.
+    pub fn from_now(agents: &[Agent]) -> Self {
+        let mut verdicts = Self { read: vec![None; agents.len()], all: Vec::new() };
+        verdicts.read(agents);
+        verdicts.all.clear();
+        verdicts
+    }
+
+    /// Reads the new events of the same agents. An agent keeps only a few thousand, so call this
+    /// often enough.
+    ///
+    /// # Panics
+    /// If an agent does not respond, or has dropped events since the last call.
+    #[track_caller]
+    pub fn read(&mut self, agents: &[Agent]) -> &[StateReport] {
+        for (agent, last) in agents.iter().zip(&mut self.read) {
+            let mut events = agent
+                .client()
+                .events("events?follow=false", last.as_deref())
+                .unwrap_or_else(|why| panic!("{} does not stream its events: {why}", agent.name()));
+            while let Some(event) = events.next(READ_TIMEOUT) {
+                let is_whole = last.is_none() || event.data["missed"].is_null();
+                assert!(is_whole, "{} has forgotten some: {}", agent.name(), event.data);
+                let word = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();
+                *last = Some(event.id);
+                self.all.push(StateReport {
+                    reporter: agent.name().to_owned(),
+                    subject: word("node"),
+                    kind: word("kind"),
+                    at: word("at"),
+                    message: word("message"),
+                });
+            }
+        }
+        &self.all
+    }
+
+    /// Resets the position for a restarted agent, whose event IDs start over.
+    pub fn on_restart(&mut self, index: usize) {
+        self.read[index] = None;
+    }
+
+    /// Returns the collected events of this kind.
+    pub fn of_kind(&self, kind: &str) -> Vec<&StateReport> {
+        self.all.iter().filter(|verdict| verdict.kind == kind).collect()
+    }
+
+    /// Asserts that no node was declared down.
+    ///
+    /// # Panics
+    /// If one was. The message names the reporter and the reason.
+    #[track_caller]
+    pub fn assert_none_down(&mut self, agents: &[Agent]) {
+        self.read(agents);
+        let down: Vec<_> = self.of_kind("down").iter().map(ToString::to_string).collect();
+        assert!(
+            down.is_empty(),
+            "{} times a node that lives was called down: {down:#?}",
+            down.len()
+        );
+    }
+}

@@ -1,0 +1,151 @@
+//! A simulated disk. Commits survive crashes, and write failures and rollbacks can be injected.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use peerage::store::{
+    Damage, Disk, Failure, MemoryDisk, RecoveredState, Report, StoreError, Write,
+};
+use peerage_proto::replica::{ChangeHash, Dot, StoreOp};
+
+use crate::injected_bugs::AgentSimBug;
+
+/// With [`AgentSimBug::LosesCommits`], one in this many commits is lost.
+const LOST_COMMIT_INTERVAL: u64 = 7;
+
+/// A handle to a simulated disk. Clones share it, so that it outlives an agent's restart.
+#[derive(Debug, Clone)]
+pub(crate) struct SimulatedDisk {
+    /// The contents. Replaced when the host is restored from a snapshot.
+    memory: Arc<Mutex<MemoryDisk>>,
+    /// Whether the next commit fails.
+    fail_next: Arc<AtomicBool>,
+    commits: Arc<AtomicU64>,
+    /// Number of commits that only resolved an equivocation, detected with the hashes stored per
+    /// dot in `hashes`.
+    equivocation_commits: Arc<AtomicU64>,
+    hashes: Arc<Mutex<BTreeMap<Dot, Vec<ChangeHash>>>>,
+    /// With [`AgentSimBug::AcknowledgesBeforeCommit`], the writes that are acknowledged but not yet
+    /// stored.
+    unwritten: Arc<Mutex<Vec<Write>>>,
+    bug: Option<AgentSimBug>,
+}
+
+impl SimulatedDisk {
+    pub(crate) fn new(bug: Option<AgentSimBug>) -> Self {
+        Self {
+            memory: Arc::default(),
+            fail_next: Arc::default(),
+            commits: Arc::default(),
+            equivocation_commits: Arc::default(),
+            hashes: Arc::default(),
+            unwritten: Arc::default(),
+            bug,
+        }
+    }
+
+    /// Makes the next commit fail with a disk-full error.
+    pub(crate) fn fail_next_commit(&self) {
+        self.fail_next.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the total number of commits, regardless of rollbacks.
+    ///
+    /// Commits that only resolve an equivocation are excluded: if both changes are superseded, no
+    /// digest reveals the difference, and a sync session may resolve it at any later time.
+    pub(crate) fn commits(&self) -> u64 {
+        self.commits.load(Ordering::Relaxed) - self.equivocation_commits.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether `write` stores a new change under a dot already used by a different change.
+    fn resolves_equivocation(&self, write: &Write) -> bool {
+        let Write::Replica(StoreOp::Put(change)) = write else { return false };
+        let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored = hashes.entry(change.dot).or_default();
+        let is_new = !stored.contains(&change.hash());
+        stored.extend(is_new.then(|| change.hash()));
+        is_new && stored.len() > 1
+    }
+
+    /// Returns a copy of the current contents.
+    pub(crate) fn snapshot(&self) -> MemoryDisk {
+        self.memory().snapshot()
+    }
+
+    /// Restores a snapshot.
+    pub(crate) fn roll_back(&self, to: &MemoryDisk) {
+        *self.memory.lock().unwrap_or_else(PoisonError::into_inner) = to.snapshot();
+    }
+
+    /// Simulates a crash by discarding unwritten data.
+    pub(crate) fn crash(&self) {
+        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    /// Loads the stored state.
+    pub(crate) fn stored_state(&self) -> RecoveredState {
+        self.memory().load().expect("memory can be read")
+    }
+
+    fn memory(&self) -> MemoryDisk {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Disk for SimulatedDisk {
+    fn load(&mut self) -> Result<RecoveredState, StoreError> {
+        self.memory().load()
+    }
+
+    fn commit(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+        if self.fail_next.swap(false, Ordering::Relaxed) {
+            return Err(StoreError::Failed {
+                attempt: "write",
+                path: "journal".into(),
+                failure: Failure::Full,
+                cause: "no space, in this simulation".into(),
+            });
+        }
+        let number = self.commits.fetch_add(1, Ordering::Relaxed);
+        if writes.iter().filter(|write| self.resolves_equivocation(write)).count()
+            == writes.len().max(1)
+        {
+            self.equivocation_commits.fetch_add(1, Ordering::Relaxed);
+        }
+        match self.bug {
+            Some(AgentSimBug::LosesCommits)
+                if number % LOST_COMMIT_INTERVAL == LOST_COMMIT_INTERVAL - 1 =>
+            {
+                Ok(())
+            }
+            Some(AgentSimBug::AcknowledgesBeforeCommit) => {
+                let mut owed = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+                let before = std::mem::replace(&mut *owed, writes.to_vec());
+                self.memory().commit(&before)
+            }
+            _ => self.memory().commit(writes),
+        }
+    }
+
+    fn check(&mut self) -> Result<Report, StoreError> {
+        self.memory().check()
+    }
+
+    fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
+        self.memory().copy_to(path)
+    }
+
+    fn tidy(&mut self) -> Result<(), StoreError> {
+        self.memory().tidy()
+    }
+
+    fn compact(&mut self) -> Result<(), StoreError> {
+        self.memory().compact()
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.memory().size_bytes()
+    }
+}

@@ -1,0 +1,146 @@
+//! Invariant checks during a run, on the agents' observable state and on the disks of killed
+//! agents.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use peerage::membership::Membership;
+use peerage_proto::id::NodeId;
+use peerage_proto::replica::SignedChange;
+use peerage_proto::roster::{MembershipState, Roster};
+use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure};
+
+use super::AgentSimulation;
+use crate::host::SimCommand;
+
+/// How long a member may stay connected to a removed node in order to notify it, in milliseconds.
+const DISCONNECT_MAX_MS: u64 = 5_000;
+
+/// Past observations of a host.
+#[derive(Debug, Default)]
+pub(super) struct HostObservations {
+    /// The nodes that the host has seen as removed.
+    removed: BTreeSet<NodeId>,
+    /// Start time of each of the host's connections to a removed node.
+    connected_ms: BTreeMap<NodeId, u64>,
+}
+
+impl HostObservations {
+    /// Clears the observations, after the host has lost its state.
+    pub(super) fn reset(&mut self) {
+        *self = Self::default();
+    }
+}
+
+impl AgentSimulation<'_> {
+    /// Checks the invariants on every running member.
+    pub(super) fn check_invariants(&mut self) -> Result<(), InvariantViolation> {
+        for host in self.members() {
+            if let Some(membership) = self.membership(host) {
+                self.check_member(host, &membership)?;
+            }
+        }
+        self.check_command_timeouts()
+    }
+
+    fn check_member(
+        &mut self,
+        host: usize,
+        membership: &Membership,
+    ) -> Result<(), InvariantViolation> {
+        let roster = membership.roster();
+        check_unique_names(host, &roster)?;
+        let now_ms = self.now_ms();
+        let removed = |id: &NodeId| {
+            let standing = roster.member(id).map(|member| &member.standing);
+            matches!(standing, Some(MembershipState::Removed(_)))
+        };
+        let seen = &mut self.states[host].seen;
+        let back = seen.removed.iter().find(|id| !removed(id));
+        ensure(Invariant::RemovedStaysRemoved, back.is_none(), || {
+            format!("h{host} knew that {back:?} is removed, and no longer does")
+        })?;
+        let all: Vec<NodeId> = roster.all().map(|member| member.id).collect();
+        seen.removed.extend(all.iter().filter(|id| removed(id)));
+        let connected: BTreeSet<_> =
+            seen.removed.iter().filter(|id| membership.mesh.is_connected(**id)).copied().collect();
+        seen.connected_ms.retain(|id, _| connected.contains(id));
+        for id in connected {
+            let since_ms = *seen.connected_ms.entry(id).or_insert(now_ms);
+            ensure(Invariant::RemovedStaysRemoved, now_ms - since_ms <= DISCONNECT_MAX_MS, || {
+                format!("h{host} goes on talking with {id:?}, which it knows to be removed")
+            })?;
+        }
+        let uninvited = all.iter().find(|id| !self.ledger.invited.contains(id));
+        ensure(Invariant::OnlyInvitedNodes, uninvited.is_none(), || {
+            format!("h{host} has {uninvited:?} in its roster, whom nobody invited")
+        })
+    }
+
+    /// Checks that no command has been pending for longer than its slowest step may take.
+    fn check_command_timeouts(&self) -> Result<(), InvariantViolation> {
+        for (number, pending) in &self.pending {
+            let waited_ms = self.now_ms() - pending.asked_ms;
+            let bound_ms = match pending.command {
+                SimCommand::Join { .. } => 180_000,
+                // A rename waits for any admission in progress, which involves other nodes.
+                SimCommand::Rename { .. } => 60_000,
+                SimCommand::Leave | SimCommand::Stop | SimCommand::Remove { .. } => 20_000,
+                _ => 10_000,
+            };
+            let Some(_) = waited_ms.checked_sub(bound_ms) else { continue };
+            let host = pending.host;
+            ensure(Invariant::RequestsComplete, false, || {
+                format!(
+                    "h{host} has not answered {number} in {waited_ms} ms: {:?}",
+                    pending.command
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Checks that all writes acknowledged by the host's agent are on its disk.
+    pub(super) fn check_disk(&self, host: usize) -> Result<(), InvariantViolation> {
+        let image = self.hosts[host].disk.stored_state();
+        if !image.meta.contains_key("datacenter") {
+            return Ok(());
+        }
+        let changes =
+            image.changes.iter().filter_map(|b| SignedChange::decode_trusted(b.clone()).ok());
+        let stored: BTreeSet<String> = changes.map(|change| change.stamp().to_string()).collect();
+        let kept = self.ledger.writes.iter().filter(|kept| kept.host == host);
+        for kept in kept.filter(|kept| !self.ledger.may_have_lost(host, kept.at_ms)) {
+            ensure(Invariant::AcknowledgedMeansKept, stored.contains(&kept.stamp), || {
+                format!("h{host} acknowledged {kept:?}, and it is not on its disk")
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn membership(&self, host: usize) -> Option<Arc<Membership>> {
+        self.hosts[host].node()?.membership()
+    }
+}
+
+/// Checks that member names are unique and that the earliest claimant has the name without a
+/// suffix. `roster::precedence` defines the order and tests it against a node's full history.
+fn check_unique_names(host: usize, roster: &Roster) -> Result<(), InvariantViolation> {
+    let mut shown = BTreeSet::new();
+    let twice = roster.current().find(|member| !shown.insert(&member.name));
+    ensure(Invariant::NamesAreUnique, twice.is_none(), || {
+        format!("h{host} shows two members as {:?}", twice.map(|member| &member.name))
+    })?;
+    let mut earliest = BTreeMap::new();
+    for member in roster.current() {
+        let claim = (member.claim, member.id, &member.name);
+        let first = earliest.entry(&member.given_name).or_insert(claim);
+        if (claim.0, claim.1) < (first.0, first.1) {
+            *first = claim;
+        }
+    }
+    let wrong = earliest.iter().find(|(given, (_, _, shown))| *given != shown);
+    ensure(Invariant::NamesAreUnique, wrong.is_none(), || {
+        format!("h{host} does not leave a name to the earliest claim: {wrong:?}")
+    })
+}

@@ -1,0 +1,170 @@
+//! MTU black holes: paths that pass small packets and drop large ones, e.g. through a tunnel. QUIC
+//! cannot reduce its packet size below 1,200 bytes.
+//!
+//! Such a member must not be declared down just because small messages share packets with large
+//! ones. Nor may it silently appear healthy while no settings reach it.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_tests::netlab::NetworkFault;
+use peerage_tests::wait::{LATER, eventually, until};
+use peerage_tests::{Agent, Fleet, Lab, Layout, StateReports};
+use serde_json::{Value, json};
+
+/// An MTU, in bytes, below QUIC's minimum (1,200 bytes of UDP) but above the failure detector's
+/// datagrams in a small cluster. With many updates to gossip, those grow to 1,100 bytes and no
+/// longer pass.
+const NARROW_BYTES: u32 = 1100;
+const USUAL_BYTES: u32 = 1500;
+
+/// Timeout for detecting a black hole, which takes about 10 s.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a lossy link is observed.
+const OBSERVATION_TIME: Duration = Duration::from_secs(20);
+
+#[test]
+fn black_hole_is_reported_and_member_stays_alive() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(3)) else { return };
+    let fleet = Fleet::create_in(&lab);
+    let mut verdicts = StateReports::from_now(&fleet);
+
+    lab.set_path_mtu(1, 0, NARROW_BYTES);
+    let big = large_document(200_000);
+    fleet[0].set("a/big", big.clone());
+
+    let row = wait_for_black_hole(&fleet[0], "pve-2");
+    let message = row["message"].as_str().unwrap();
+    assert!(message.contains("see to the MTU of the way there"), "{row}");
+    assert_ne!(fleet[1].fields("a/big"), big);
+    // The problem is also reported on other nodes, and to a client that waits for a write.
+    let reported = until(
+        "pve-3 shows it",
+        LATER,
+        || member(&fleet[2], "pve-1"),
+        |row| {
+            row["notices"]
+                .as_array()
+                .is_some_and(|reported| reported.iter().any(|one| one["kind"] == "bulk"))
+        },
+    );
+    assert!(reported["message"].as_str().unwrap().contains("bulk: "), "{reported}");
+    let notices = &fleet[0].status()["notices"];
+    assert!(notices.as_array().unwrap().iter().any(|one| one["kind"] == "bulk"), "{notices}");
+    // A small write and its acknowledgement get through.
+    fleet[0]
+        .cli(&["settings", "set", "a/b", "x=1", "--wait", "all", "--timeout", "20s"])
+        .assert_exit(0);
+    let large = format!("x={}", "y".repeat(2_000));
+    let waited =
+        fleet[0].cli(&["settings", "set", "a/c", &large, "--wait", "all", "--timeout", "1s"]);
+    waited
+        .assert_exit(6)
+        .assert_stderr(&["pve-2 is reached, but nothing larger than a small packet arrives there"]);
+    let lag = fleet[0].client().get("lag").unwrap();
+    let lag = lag.as_array().unwrap().iter().find(|lag| lag["name"] == "pve-2").unwrap();
+    assert!(lag["message"].as_str().unwrap().contains("nothing larger"), "{lag}");
+    verdicts.assert_none_down(&fleet);
+
+    lab.set_path_mtu(1, 0, USUAL_BYTES);
+
+    fleet.wait_for_fields("a/big", &big);
+    fleet.wait_converged();
+    for agent in fleet.iter() {
+        let standing = || agent.status()["notices"].clone();
+        until("it is over", LATER, standing, |notices| *notices == json!([]));
+    }
+    assert_eq!(member(&fleet[0], "pve-2")["stalled_s"], Value::Null);
+    verdicts.assert_none_down(&fleet);
+    let reported = verdicts.of_kind("bulk");
+    let of_first: Vec<_> = reported.iter().filter(|one| one.reporter == "pve-1").collect();
+    assert_eq!(of_first.len(), 2, "one notice begins and ends: {reported:#?}");
+}
+
+#[test]
+fn message_includes_mtu_known_to_kernel() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(2)) else { return };
+    let fleet = Fleet::create_in(&lab);
+
+    lab.set_interface_mtu(0, 0, NARROW_BYTES);
+    fleet[0].set("a/big", large_document(200_000));
+
+    let row = wait_for_black_hole(&fleet[0], "pve-2");
+    let message = row["message"].as_str().unwrap();
+    assert!(message.contains("takes packets of 1100 bytes, and QUIC needs 1228"), "{row}");
+}
+
+#[test]
+fn black_hole_fails_over_to_other_link() {
+    let Some(lab) = Lab::build_or_skip(Layout::of(3).networks(2)) else { return };
+    let fleet = Fleet::create_in(&lab);
+    let mut verdicts = StateReports::from_now(&fleet);
+
+    lab.set_path_mtu(1, 0, NARROW_BYTES);
+    let big = large_document(200_000);
+    fleet[0].set("a/big", big.clone());
+
+    fleet.wait_for_fields("a/big", &big);
+    // The third node may have relayed the document, so check the link itself.
+    eventually("it is reached by the wider path", DETECTION_TIMEOUT, || {
+        let row = member(&fleet[0], "pve-2");
+        let link = row["link"].as_str().unwrap_or_default();
+        match link.contains("10.78.") || link.contains("fd77:1:") {
+            true => Ok(()),
+            false => Err(row),
+        }
+    });
+    verdicts.assert_none_down(&fleet);
+}
+
+/// Packet loss that is independent of size must not be mistaken for a black hole.
+#[test]
+fn packet_loss_is_not_reported_as_black_hole() {
+    let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
+    let fleet = Fleet::create_in(&lab);
+    let mut verdicts = StateReports::from_now(&fleet);
+
+    lab.inject(NetworkFault::Loss(25));
+    let start = Instant::now();
+    for round in 0.. {
+        fleet[round % 3].set(&format!("a/{round}"), large_document(100_000));
+        thread::sleep(Duration::from_millis(500));
+        if start.elapsed() > OBSERVATION_TIME {
+            break;
+        }
+    }
+    lab.heal();
+
+    fleet.wait_converged();
+    verdicts.read(&fleet);
+    assert!(verdicts.of_kind("bulk").is_empty(), "{:#?}", verdicts.of_kind("bulk"));
+}
+
+fn large_document(bytes: usize) -> Value {
+    json!({ "x": "y".repeat(bytes) })
+}
+
+/// Waits until the member is reported as behind a black hole, and asserts that it is alive.
+#[track_caller]
+fn wait_for_black_hole(agent: &Agent, name: &str) -> Value {
+    let row = eventually("it is shown", DETECTION_TIMEOUT, || {
+        let row = member(agent, name);
+        match row["stalled_s"].is_number() {
+            true => Ok(row),
+            false => Err(row),
+        }
+    });
+    assert_eq!(row["state"], "alive", "{row}");
+    assert!(
+        row["message"].as_str().unwrap().contains("nothing larger than a small packet"),
+        "{row}"
+    );
+    row
+}
+
+/// Returns the agent's member list entry for `name`.
+fn member(agent: &Agent, name: &str) -> Value {
+    let members = agent.members();
+    members.into_iter().find(|member| member["name"] == name).unwrap_or_default()
+}

@@ -1,0 +1,186 @@
+//! Unauthenticated peers cannot block joins, exhaust memory or flood the log.
+//!
+//! The limits are ten times the benchmark results (`--rows strangers`), and twice for memory.
+
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use peerage_tests::http2::{AbuseKind, abusive_requests};
+use peerage_tests::https::{connect_https, connect_with_alpn, open_stream};
+use peerage_tests::process::rss_bytes;
+use peerage_tests::unauthenticated::{ATTACKER_ADDRESS, Attack, RunningAttack};
+use peerage_tests::wait::{LATER, until};
+use peerage_tests::{Agent, Fleet};
+use serde_json::json;
+
+/// Maximum duration of a join with a valid invitation.
+const JOIN_WITHIN: Duration = Duration::from_secs(20);
+const BACK_WITHIN: Duration = Duration::from_secs(10);
+
+/// Maximum growth of the agent's resident memory, in bytes.
+const GROWTH_BYTES_MAX: f64 = 60e6;
+
+/// Maximum growth of the agent's resident memory with 256 HTTPS connections, in bytes.
+const HTTP_GROWTH_BYTES_MAX: f64 = 100e6;
+
+/// Maximum number of log lines that unauthenticated peers may cause.
+const LINES_MAX: usize = 20;
+
+/// Minimum number of attacker connections before the join starts. Raised to the number of source
+/// addresses if that is larger, so that all slots are taken.
+const CONNECTIONS: u64 = 150;
+
+/// Maximum size of a handshake packet, in bytes.
+const PACKET_BYTES: usize = 1200;
+
+/// Period of silence after which the agent is assumed to have abandoned the handshake.
+const HANDSHAKE_OVER: Duration = Duration::from_secs(6);
+
+/// Asserts that a node can join and a member can reconnect during an attack.
+///
+/// Without pre-authentication limits, 128 silent connections or six handshakes per second block all
+/// joins, 128 busy connections grow the agent from 11 to 1,118 MB, and the log gets 500 lines per
+/// second.
+fn assert_withstands(attack: Attack, sources: usize) {
+    let mut fleet = Fleet::create(2);
+    let before = rss_bytes(fleet[0].pid());
+    let lines = fleet[0].log().lines().count();
+    // Attack all seeds listed in the Join Information.
+    let attackers = [0, 1].map(|index| RunningAttack::start(attack, sources, &fleet[index]));
+    let enough = CONNECTIONS.max(sources as u64);
+    for attackers in &attackers {
+        until("it is under way", LATER, || attackers.connections(), |begun| *begun >= enough);
+    }
+
+    let newcomer = Agent::start("pve-3");
+    let begun = Instant::now();
+    newcomer.join(&fleet[0].invite(json!({}))).unwrap();
+    let joined = begun.elapsed();
+    assert!(joined < JOIN_WITHIN, "{attack:?}: {joined:?}");
+    fleet.push(newcomer);
+
+    fleet[1].kill();
+    let begun = Instant::now();
+    fleet[1].restart();
+    let alive = || fleet[0].state_of("pve-2");
+    until("the member is back", BACK_WITHIN, alive, |state| state == "alive");
+    fleet.wait_all_alive();
+    println!("{attack:?}: joined in {joined:?}, back in {:?}", begun.elapsed());
+
+    let more = rss_bytes(fleet[0].pid()) - before;
+    assert!(more < GROWTH_BYTES_MAX, "{attack:?}: the agent grew by {:.1} MB", more / 1e6);
+    drop(attackers);
+    let log = fleet[0].log();
+    let of_them = log.lines().skip(lines).filter(|line| !line.contains("pve-"));
+    assert!(of_them.clone().count() <= LINES_MAX, "{attack:?}: {:#?}", of_them.collect::<Vec<_>>());
+}
+
+#[test]
+fn silent_peers_do_not_block_joins() {
+    assert_withstands(Attack::Silence, 1);
+}
+
+#[test]
+fn full_receive_windows_use_little_memory() {
+    assert_withstands(Attack::Windows, 1);
+}
+
+#[test]
+fn handshake_flood_does_not_block_joins() {
+    assert_withstands(Attack::Handshakes, 1);
+}
+
+#[test]
+fn forged_invitations_block_no_join_and_log_little() {
+    assert_withstands(Attack::Requests, 1);
+}
+
+/// Anti-amplification limit: the agent sends a spoofed address at most three times the bytes
+/// received from it (RFC 9000, section 8.1).
+#[test]
+fn unvalidated_address_is_amplification_limited() {
+    let agent = Agent::start("pve-1");
+    agent.create("north");
+    let to = SocketAddr::from((Ipv4Addr::LOCALHOST, agent.port().unwrap()));
+    // The test proxies the first packet, so the agent's responses never reach the attacker.
+    let near = UdpSocket::bind((ATTACKER_ADDRESS, 0)).unwrap();
+    let far = UdpSocket::bind((ATTACKER_ADDRESS, 0)).unwrap();
+    let attackers =
+        RunningAttack::start_at(Attack::Handshakes, 1, &agent, near.local_addr().unwrap());
+    let mut packet = [0; 65536];
+    let (sent, _) = near.recv_from(&mut packet).unwrap();
+    drop(attackers);
+    far.send_to(&packet[..sent], to).unwrap();
+
+    far.set_read_timeout(Some(HANDSHAKE_OVER)).unwrap();
+    let mut answered = Vec::new();
+    while let Ok((bytes, _)) = far.recv_from(&mut packet) {
+        answered.push(bytes);
+    }
+    let all: usize = answered.iter().sum();
+    println!("{sent} bytes had {all} sent, in {} packets", answered.len());
+    // quinn checks the bound before each packet, so the last one may go beyond it.
+    let most = 3 * sent + PACKET_BYTES;
+    assert!(!answered.is_empty() && all <= most, "{sent} bytes had {answered:?} sent");
+}
+
+/// Asserts that memory stays bounded with hundreds of HTTP/2 connections, each with the maximum
+/// number of stalled requests. Without limits they take 1.6 GB.
+fn assert_stalled_http2_is_bounded(ill: AbuseKind) {
+    let agent = Agent::start("pve-1");
+    let before = rss_bytes(agent.pid());
+    let sent = abusive_requests(ill, 32);
+    let open: Vec<_> = (0..256)
+        .map(|number: u16| {
+            let from = Ipv4Addr::new(127, 0, 1, (number % 16) as u8 + 1);
+            let mut stream = connect_with_alpn(&agent, from, b"h2").unwrap();
+            stream.write_all(&sent).unwrap();
+            stream
+        })
+        .collect();
+    let other = connect_https(&agent, Ipv4Addr::new(127, 0, 2, 1)).unwrap();
+    open_stream(other, "/sign-in", "Connection: close", "Sign in").unwrap();
+    let more = rss_bytes(agent.pid()) - before;
+    println!("{ill:?}: it grew by {:.0} MB", more / 1e6);
+    assert!(more < HTTP_GROWTH_BYTES_MAX, "{ill:?}: it grew by {:.0} MB", more / 1e6);
+    drop(open);
+}
+
+#[test]
+fn endless_http2_requests_are_bounded() {
+    assert_stalled_http2_is_bounded(AbuseKind::Endless);
+}
+
+#[test]
+fn unread_http2_responses_are_bounded() {
+    assert_stalled_http2_is_bounded(AbuseKind::Unread);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use peerage_tests::unauthenticated::MANY_SOURCES;
+
+    use super::*;
+
+    /// Attackers with one connection per address must not be able to occupy every slot for joiners.
+    #[test]
+    fn distributed_silent_peers_do_not_block_joins() {
+        assert_withstands(Attack::Silence, MANY_SOURCES);
+    }
+
+    #[test]
+    fn distributed_full_windows_use_little_memory() {
+        assert_withstands(Attack::Windows, MANY_SOURCES);
+    }
+
+    #[test]
+    fn distributed_handshake_flood_does_not_block_joins() {
+        assert_withstands(Attack::Handshakes, MANY_SOURCES);
+    }
+
+    #[test]
+    fn distributed_forged_invitations_do_not_block_joins() {
+        assert_withstands(Attack::Requests, MANY_SOURCES);
+    }
+}

@@ -1,0 +1,94 @@
+//! Responses that clients read slowly or not at all.
+
+use peerage_tests::Agent;
+use peerage_tests::client::Connection;
+use peerage_tests::users::{User, has_unread_data};
+use peerage_tests::wait::{SOON, eventually};
+use serde_json::{Value, json};
+
+const DOCUMENTS: usize = 22;
+const DOCUMENT_BYTES: usize = 900_000;
+
+/// A streamed response is a consistent snapshot, despite a slow reader and concurrent writes.
+#[test]
+fn streamed_response_is_a_snapshot() {
+    let agent = Agent::start("pve-1");
+    agent.create("north");
+    let written = |n: usize, of: &str| json!({"n": n, "text": of.repeat(DOCUMENT_BYTES)});
+    for n in 0..DOCUMENTS {
+        agent.set(&format!("logs/{n:02}"), written(n, "a"));
+    }
+    let stream = User::ROOT.request_without_reading(&agent, "settings?prefix=logs/", 1).remove(0);
+    eventually("it is answered", SOON, || if has_unread_data(&stream) { Ok(()) } else { Err(()) });
+    for n in 0..DOCUMENTS {
+        agent.set(&format!("logs/{n:02}"), written(n, "b"));
+    }
+    let answer = Connection::from_stream(stream).unwrap().read_response().unwrap();
+    let expected: Vec<Value> = (0..DOCUMENTS)
+        .map(|n| json!({"path": format!("logs/{n:02}"), "fields": written(n, "a")}))
+        .collect();
+    assert!(answer.body == json!(expected), "{:.300}", answer.body.to_string());
+    assert_eq!(agent.fields("logs/00")["text"], written(0, "b")["text"]);
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use std::os::unix::net::UnixStream;
+    use std::time::{Duration, Instant};
+
+    use peerage_tests::process::rss_bytes;
+    use peerage_tests::users::start_multi_user_agent;
+    use peerage_tests::wait::LATER;
+
+    use super::*;
+
+    /// Number of responses left unread.
+    const UNREAD: usize = 60;
+
+    /// Ten times the benchmark result (`--rows users`).
+    const STATUS_WITHIN: Duration = Duration::from_millis(500);
+
+    const GROWS_BY_MAX_BYTES: f64 = 400e6;
+
+    /// If buffered in full, 60 unread responses from a 20 MB store take 2,400 MB and get the node
+    /// declared down.
+    #[test]
+    fn unread_responses_use_bounded_memory_and_time() {
+        let Some(agent) = start_multi_user_agent() else { return };
+        agent.create("north");
+        for n in 0..DOCUMENTS {
+            agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
+        }
+        // A debug build encodes JSON much more slowly, so allow a delay of five times the time to
+        // read one response.
+        let began = Instant::now();
+        assert_eq!(User::ROOT.get(&agent, "settings").unwrap().status, 200);
+        let bound = STATUS_WITHIN.max(began.elapsed() * 5);
+        let user = User::nth(0).unwrap();
+        for (who, path) in
+            [(user, "settings?full=true"), (user, "settings"), (User::ROOT, "settings")]
+        {
+            let before = rss_bytes(agent.pid());
+            let mut slowest = Duration::ZERO;
+            let unread = send_unread_requests(who, &agent, path);
+            let most = eventually("each was answered", LATER, || {
+                let began = Instant::now();
+                assert_eq!(agent.status()["node"]["name"], "pve-1");
+                slowest = slowest.max(began.elapsed());
+                let rss = rss_bytes(agent.pid());
+                if unread.iter().all(has_unread_data) { Ok(rss) } else { Err(rss) }
+            });
+            let grown = most - before;
+            eprintln!("{who:?} {path}: +{:.0} MB, status in {slowest:?} of {bound:?}", grown / 1e6);
+            assert!(grown < GROWS_BY_MAX_BYTES, "{who:?} {path}: +{:.0} MB", grown / 1e6);
+            assert!(slowest < bound, "{who:?} {path}: {slowest:?} of {bound:?}");
+        }
+    }
+
+    /// Sends all requests at once.
+    fn send_unread_requests(user: User, agent: &Agent, path: &str) -> Vec<UnixStream> {
+        let open = user.request_without_reading(agent, path, UNREAD);
+        assert_eq!(open.len(), UNREAD);
+        open
+    }
+}
