@@ -1,13 +1,13 @@
-# Scrapes the metrics of peerage. Ask every node: each tells how it sees the others.
+# Scrapes peerage's metrics. Scrape every node, because each reports its own view of the others.
 #
-# The token needs the right dc.audit on /. On any member:
+# The token needs the privilege dc.audit on /. On any member, run:
 #
 #   peerage user add prometheus
 #   peerage grant add --to user:prometheus --role Auditor --path /
 #   peerage token create prometheus --user prometheus --scope read --ttl 0 |
 #     install -o prometheus -m 600 /dev/stdin /etc/prometheus/peerage.token
 #
-# The dashboard grafana.json shows what is scraped;
+# grafana.json is a dashboard for these metrics.
 # `peerage_members_failed > 0` and `peerage_notices > 0` are good first alerts.
 scrape_configs:
   - job_name: peerage
@@ -15,8 +15,8 @@ scrape_configs:
     authorization:
       credentials_file: /etc/prometheus/peerage.token
     tls_config:
-      # Each node has made its own certificate. Where yours are signed by an authority, name its file
-      # as ca_file instead: the token would otherwise go to whoever answers at the address.
+      # Each node has a self-signed certificate by default. If yours are signed by a CA, set ca_file
+      # instead: without verification, the token is sent to whoever responds at the address.
       insecure_skip_verify: true
     static_configs:
       - targets:

@@ -1,2 +1,2 @@
-# Tab completion of peerage for bash: the program itself says what could come next.
+# bash completion for peerage. The binary generates the candidates at run time.
 source <(COMPLETE=bash peerage)

@@ -1,2 +1,2 @@
-# Tab completion of peerage for fish: the program itself says what could come next.
+# fish completion for peerage. The binary generates the candidates at run time.
 COMPLETE=fish peerage | source

@@ -1,4 +1,4 @@
 #compdef peerage
-# Tab completion of peerage for zsh: the program itself says what could come next.
+# zsh completion for peerage. The binary generates the candidates at run time.
 source <(COMPLETE=zsh peerage)
 _clap_dynamic_completer_peerage "$@"

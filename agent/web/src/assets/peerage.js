@@ -1,10 +1,10 @@
-// The pages work without this script. With it, a page follows what changes: it asks for itself anew, and
-// takes over what differs, so that nothing that somebody types, has chosen or has scrolled to is lost.
+// Progressive enhancement: the web UI works without this script. It adds live updates by refetching the
+// page and patching the DOM in place, which preserves the user's input, selections and scroll position.
 
 const root = document.documentElement;
 root.classList.add('js');
 
-// --- Ages: the server writes them, and they are counted on here. --------------------------------------
+// --- Ages: rendered by the server, advanced here every second. ----------------------------------------
 
 const units = (root.dataset.units || 's min h d').split(' ');
 const part = (count, unit) => `${count}\u00a0${units[unit]}`;
@@ -17,7 +17,7 @@ function inUnits(s) {
   return two(Math.floor(s / 86400), 3, Math.floor((s % 86400) / 3600));
 }
 
-let made = performance.now(); // when what is shown was made
+let made = performance.now(); // when the displayed content was received
 const since = (at) => Math.max(0, Math.floor((performance.now() - at) / 1000));
 
 function countAges() {
@@ -27,15 +27,15 @@ function countAges() {
   }
 }
 
-// --- Taking over a newer version of the page. ---------------------------------------------------------
+// --- DOM patching. ------------------------------------------------------------------------------------
 
-// A form has its fields as properties, such as one with the name "id".
+// Uses getAttribute because a form field named "id" shadows form.id.
 const keyOf = (node) => (node.nodeType === 1 && (node.getAttribute('id') || node.dataset.key)) || '';
 const alike = (a, b) => a.nodeType === b.nodeType && a.nodeName === b.nodeName && keyOf(a) === keyOf(b);
 const isCalm = (list) => list.dataset?.calm !== undefined && (list.matches(':hover') || list.contains(document.activeElement));
-let held = 0; // new things that wait until nobody reads or works in their list
+let held = 0; // new items deferred while their list is hovered or focused
 
-// What a person did to an element stays: what is open, filtered out or typed.
+// Attributes that hold user state and survive a patch: expanded elements and filtered tree items.
 const stays = (element, name) => name === 'open' || (name === 'hidden' && element.closest('.tree'));
 
 const TYPED = 'input:not([type=hidden], [type=checkbox], [type=radio]), textarea, select';
@@ -51,7 +51,7 @@ function takeOver(old, now) {
     return;
   }
   if (old.dataset.whole !== undefined && hasTyped(old)) {
-    // Somebody works on this field: it stays, and tells that another value came meanwhile.
+    // The user is editing this field. Keep it, and flag it if the server's value has changed.
     old.classList.toggle('overtaken', was(old) !== was(now));
     return;
   }
@@ -74,7 +74,7 @@ function takeOver(old, now) {
   }
 }
 
-// Takes away what is not there any more, unless somebody has typed in it; returns what stood behind it.
+// Removes an obsolete node, or flags it if it has unsaved input. Returns its next sibling.
 function letGo(node) {
   const next = node.nextSibling;
   if (hasTyped(node)) node.classList.add('overtaken');
@@ -87,7 +87,7 @@ function takeChildren(old, now) {
   const wanted = new Set([...now.childNodes].map(keyOf));
   let at = old.firstChild;
   for (const next of [...now.childNodes]) {
-    // What is not there any more makes room first, so that what stays need not move.
+    // Remove obsolete nodes first, so that the remaining ones need not move.
     while (!calm && at && keyOf(at) && !wanted.has(keyOf(at))) at = letGo(at);
     let mine = at;
     while (mine && !alike(mine, next)) mine = mine.nextSibling;
@@ -104,16 +104,16 @@ function takeChildren(old, now) {
   while (!calm && at) at = letGo(at);
 }
 
-// --- Asking again. ------------------------------------------------------------------------------------
+// --- Refreshing. --------------------------------------------------------------------------------------
 
 let edition = root.dataset.edition;
-let heard = performance.now(); // when it last answered
+let heard = performance.now(); // time of the node's last response or heartbeat
 let asked = -Infinity;
 let waiting;
 let busy = false;
-let isOut = false; // the node knows the reader no more
-const PACE_MS = 800; // many changes at once cost one question
-const PATIENCE_MS = 10_000; // what is measured all the time is asked for so often
+let isOut = false; // the session has ended
+const PACE_MS = 800; // coalesces a burst of changes into one request
+const PATIENCE_MS = 10_000; // metrics change without a new revision, so refetch this often
 
 function ask() {
   if (document.hidden || !edition) return;
@@ -129,7 +129,7 @@ async function again() {
     const answer = await fetch(location.href, { headers: { accept: 'text/html', 'x-refresh': '1' }, signal: AbortSignal.timeout(30_000) });
     if (answer.redirected) return answer.url.includes('/sign-in') ? signedOut() : location.replace(answer.url);
     const next = new DOMParser().parseFromString(await answer.text(), 'text/html');
-    // A refusal to answer just now is no page.
+    // Ignore temporary error responses, which have no revision.
     if (!next.documentElement.dataset.edition) return;
     if (isOut) signedIn();
     edition = next.documentElement.dataset.edition;
@@ -145,13 +145,13 @@ async function again() {
     countAges();
     count();
   } catch {
-    // The beats tell whether the node is there.
+    // Missed heartbeats already reveal an unreachable node.
   } finally {
     busy = false;
   }
 }
 
-// --- The stream of beats: whether the node is there, and whether something has changed. ----------------
+// --- Heartbeat stream: shows that the node is reachable and carries the current revision. --------------
 
 let stream;
 let retry;
@@ -165,14 +165,14 @@ function follow() {
     heard = performance.now();
     if (beat.data !== edition || since(made) * 1000 >= PATIENCE_MS) ask();
   });
-  // A node that ends the stream may know the reader no more, which the page itself finds out.
+  // The node may have closed the stream because the session ended. A refresh detects that.
   stream.addEventListener('error', () => {
     ask();
     if (stream.readyState === EventSource.CLOSED) retry = setTimeout(follow, 5000);
   });
 }
 
-// Follows anew. A page that nobody sees takes nothing from its node.
+// Reopens the stream and refreshes. A hidden tab only closes the stream, so it puts no load on the node.
 function turn(isShown) {
   if (isShown) heard = performance.now();
   follow();
@@ -194,7 +194,7 @@ function signedOut() {
   banner('signed-out');
 }
 
-// The reader has signed in again, on another page.
+// The user has signed in again in another tab.
 function signedIn() {
   isOut = false;
   document.getElementById('signed-out-now')?.remove();
@@ -214,7 +214,7 @@ function look() {
   document.body.classList.toggle('lost', isLost);
   if (isLost) banner('lost');
   else document.getElementById('lost-now')?.remove();
-  // A connection can be dead without telling.
+  // A connection can die without an error event.
   if (isLost && silent % 10 === 0) turn(false);
   for (const time of document.querySelectorAll('[data-silent]')) time.textContent = inUnits(silent);
   if (document.querySelector('[data-again]') && since(made) >= 1) ask();
@@ -226,15 +226,15 @@ if (edition) {
   document.addEventListener('visibilitychange', () => turn(true));
 }
 
-// --- Small helps. -------------------------------------------------------------------------------------
+// --- Forms, menus and keyboard shortcuts. -------------------------------------------------------------
 
-// The secret of a sign-in link stands behind the '#' of the URL, which no server and no log sees. It is
-// put into the form, and a person sends it: a preview of the link cannot use it up.
+// A sign-in link carries its secret in the URL fragment, which reaches no server or log. Copy it into
+// the form but let the user submit it, so that a link preview cannot consume it.
 const link = document.querySelector('input[name="link"][required]');
 const secret = location.hash.slice(1);
 if (link && secret) {
   link.value = secret;
-  // A choice of language or colours leads back here, with the secret.
+  // Keep the secret across the redirect that follows a change of language or theme.
   const choice = document.querySelector('form[action="/look"]');
   if (choice) choice.action += location.hash;
   history.replaceState(null, '', location.pathname + location.search);
@@ -276,7 +276,7 @@ document.addEventListener('change', ({ target }) => {
 });
 
 document.addEventListener('input', ({ target }) => {
-  // Whoever types another value has chosen it.
+  // Typing a custom value selects its radio button.
   const choice = target.closest('.neither')?.querySelector('input[type=radio]');
   if (choice) choice.checked = true;
   const list = document.getElementById(target.dataset.filters);
@@ -287,7 +287,7 @@ document.addEventListener('input', ({ target }) => {
   for (const fold of list?.querySelectorAll('details') ?? []) fold.open = wanted !== '';
 });
 
-// What is pasted is read at once.
+// Submit on paste. The timeout lets the browser insert the text first.
 document.addEventListener('paste', ({ target }) => {
   if (target.dataset?.sends !== undefined) setTimeout(() => target.form.requestSubmit());
 });
