@@ -19,6 +19,6 @@ pub use peerage_model::{
 };
 pub use peerage_swim::{isolation, liveness, overlay};
 pub use peerage_types::{
-    address, backoff, codec, hash, id, identity, links, log_throttle, notice, sealing, skew, text,
-    time, token_bucket, values, web_request,
+    address, backoff, codec, hash, id, identity, links, log_throttle, notice, sealing, size, skew,
+    text, time, token_bucket, values, web_request,
 };

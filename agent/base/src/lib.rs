@@ -1,4 +1,6 @@
-//! Utilities for the agent's other crates: a caching DNS resolver and log throttling.
+//! Utilities for the agent's other crates: a caching DNS resolver, an HTTP client connection and
+//! log throttling.
 
+pub mod http;
 pub mod log_throttle;
 pub mod resolver;

@@ -5,13 +5,14 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use peerage_api::ByteSize;
 use peerage_api::backup::{BackupContents, MakeBackup};
 use peerage_api::{ApiError, ErrorCode};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::table::Table;
-use super::text::{count, short, size};
+use super::text::{count, short};
 use super::{CliResult, Client, Console};
 
 /// Back up a node's cluster data to a file.
@@ -116,7 +117,7 @@ pub(super) fn contents_table(contents: &BackupContents) -> Table {
     table.row(["Users", &names(&contents.users)]);
     let documents = count(contents.documents, "document");
     let changes = count(contents.changes, "change");
-    table.row(["Settings", &format!("{documents}, {changes}, {}", size(contents.bytes))]);
+    table.row(["Settings", &format!("{documents}, {changes}, {}", ByteSize(contents.bytes))]);
     table.row(["Private keys", if contents.identity { "included" } else { "none" }]);
     if let Some(damage) = &contents.damage {
         table.row(["Damaged", damage]);

@@ -8,14 +8,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use peerage_api::text::url_encoded;
 use peerage_api::{
     ApiError, ErrorCode, FiniteResponse, IF_MATCH, Item, LAST_EVENT_ID, Operation, Outline, Output,
     ParamLocation, READ_TIMEOUT, ROOT, Raw, Streamed,
 };
+use peerage_base::http::HttpConnection;
 use serde_json::{Map, Value};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -152,12 +151,10 @@ impl Client {
     ) -> Result<(Response<Incoming>, AgentPeerProcess), ApiError> {
         let stream = self.connect().await?;
         let agent = AgentPeerProcess::of(&stream, time_limit > READ_TIMEOUT);
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|e| self.disconnect_error(&e))?;
-        // This task drives the connection and ends once the response has been read.
-        tokio::spawn(connection);
-        let response = timeout(time_limit, sender.send_request(request)).await;
-        let response = response
+        let connection =
+            HttpConnection::handshake(stream).await.map_err(|e| self.disconnect_error(&e))?;
+        let response = timeout(time_limit, connection.send_last(request))
+            .await
             .map_err(|_| agent.timeout_error(time_limit))?
             .map_err(|e| self.disconnect_error(&e))?;
         if response.status().is_success() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use peerage_api::HumanDuration;
 use peerage_api::events::{Event, FollowEvents};
 use peerage_api::members::{
     AcceptMember, ListMembers, Member, MemberState, RemoveMember, Removed, RenameMember,
@@ -17,7 +18,7 @@ use super::completion::nodes;
 use super::follow::{is_transient, retry};
 use super::sse::Subscription;
 use super::table::Table;
-use super::text::{NOT_MEASURED, UNKNOWN, age, count, or_unknown, short};
+use super::text::{NOT_MEASURED, UNKNOWN, count, or_unknown, short};
 use super::{CliResult, Client, Console};
 
 /// Polling intervals of `--watch` without events. On a terminal, ages and latencies must stay
@@ -125,7 +126,9 @@ fn table(members: &[Member]) -> Table {
             member.name.as_str(),
             member.state.as_str(),
             &path(member),
-            &member.seen_s.map_or(UNKNOWN.to_owned(), age),
+            &member
+                .seen_s
+                .map_or(UNKNOWN.to_owned(), |s| HumanDuration::from_secs_f64(s).to_compact()),
             or_unknown(member.version.as_deref()),
             &message(member),
         ]);

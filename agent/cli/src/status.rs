@@ -1,5 +1,6 @@
 //! `peerage status`.
 
+use peerage_api::ByteSize;
 use peerage_api::HumanDuration;
 use peerage_api::node::{
     ClockStatus, GetStatus, MemberCounts, Notice, SettingsSummary, Status, Web,
@@ -7,7 +8,7 @@ use peerage_api::node::{
 use peerage_api::settings::SettingsUsage;
 
 use super::table::Table;
-use super::text::{UNKNOWN, age, count, or_unknown, short, size};
+use super::text::{UNKNOWN, count, or_unknown, short};
 use super::{CliResult, Client, Console};
 
 pub(super) async fn status(client: &Client, console: &mut Console) -> CliResult {
@@ -48,10 +49,11 @@ fn table(status: &Status) -> Table {
     if status.datacenter.is_some() {
         table.row(["Members", &members(&status.members)]);
         table.row(["Settings", &settings(&status.settings)]);
-        let journal = size(status.settings.room.journal_bytes);
+        let journal = ByteSize(status.settings.room.journal_bytes);
         table.row(["Journal", &format!("{journal} on disk")]);
     }
-    let (version, up) = (&status.version, age(status.uptime_s as f64));
+    let (version, up) =
+        (&status.version, HumanDuration::from_secs_f64(status.uptime_s as f64).to_compact());
     table.row(["Agent", &format!("version {version}, up {up}, start {}", status.boot)]);
     let addresses = match status.addresses.as_slice() {
         [] => UNKNOWN.to_owned(),
@@ -106,10 +108,10 @@ fn settings(settings: &SettingsSummary) -> String {
     };
     let digest = or_unknown(Some(short(&settings.digest)));
     let SettingsUsage { live_bytes, limit_bytes, history_bytes, .. } = settings.room;
-    let usage = format!("{} of {}", size(live_bytes), size(limit_bytes));
+    let usage = format!("{} of {}", ByteSize(live_bytes), ByteSize(limit_bytes));
     let history = match history_bytes {
         0 => String::new(),
-        bytes => format!("; {} of history", size(bytes)),
+        bytes => format!("; {} of history", ByteSize(bytes)),
     };
     format!("{documents}, {usage}{history}, digest {digest}{conflicts}")
 }

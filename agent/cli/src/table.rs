@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use unicode_width::UnicodeWidthStr as _;
+
 use super::text::one_line;
 
 /// Number of spaces between columns.
@@ -41,14 +43,14 @@ impl fmt::Display for Table {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column: usize| {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell: &String| cell.chars().count()).max().unwrap_or(0)
+            cells.map(|cell: &String| cell.width()).max().unwrap_or(0)
         };
         let widths: Vec<usize> = (0..columns).map(width).collect();
         for row in &self.rows {
             let mut line = " ".repeat(self.indent);
             for (cell, width) in row.iter().zip(&widths) {
                 line.push_str(cell);
-                line.push_str(&" ".repeat(width - cell.chars().count() + GAP));
+                line.push_str(&" ".repeat(width - cell.width() + GAP));
             }
             writeln!(f, "{}", line.trim_end())?;
         }
@@ -71,5 +73,13 @@ café-1  alive
 b       suspect  no answer for 2s
 ";
         assert_eq!(table.to_string(), expected);
+    }
+
+    #[test]
+    fn wide_and_combining_characters_stay_aligned() {
+        let mut table = Table::new(&["NAME", "STATE"]);
+        table.row(["台北-1", "alive"]);
+        table.row(["e\u{301}", "down"]);
+        assert_eq!(table.to_string(), "NAME    STATE\n台北-1  alive\ne\u{301}       down\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Formats ages, sizes, ids and field values for display.
+//! Formats ids and field values for display.
 
 use peerage_api::is_sealed;
 use peerage_api::settings::Fields;
@@ -43,28 +43,6 @@ pub(super) fn one_line(text: &str) -> String {
 /// Returns the string, or `-` if it is missing or empty.
 pub(super) fn or_unknown(text: Option<&str>) -> &str {
     text.filter(|text| !text.is_empty()).unwrap_or(UNKNOWN)
-}
-
-/// Formats an age in its largest unit, for a table cell: `0.4s`, `12s`, `5m`, `3h`, `2d`, `3y`.
-/// Sentences use `HowLong` instead.
-pub(super) fn age(seconds: f64) -> String {
-    match seconds.max(0.0) {
-        s if s < 9.95 => format!("{s:.1}s"),
-        s if s < 120.0 => format!("{s:.0}s"),
-        s if s < 7_200.0 => format!("{:.0}m", s / 60.0),
-        s if s < 172_800.0 => format!("{:.0}h", s / 3_600.0),
-        s if s < 63_072_000.0 => format!("{:.0}d", s / 86_400.0),
-        s => format!("{:.0}y", s / 31_536_000.0),
-    }
-}
-
-/// Formats a size in its largest unit.
-pub(super) fn size(bytes: u64) -> String {
-    match bytes {
-        b if b < 1_000 => format!("{b} B"),
-        b if b < 1_000_000 => format!("{:.1} kB", b as f64 / 1e3),
-        b => format!("{:.1} MB", b as f64 / 1e6),
-    }
 }
 
 /// Formats a count with its noun: `1 node`, `2 nodes`.
@@ -116,14 +94,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn age_uses_its_largest_unit() {
-        let formatted =
-            [0.04, 9.94, 12.4, 119.0, 300.0, 10_800.0, 864_000.0, 1_795_721_663.0].map(age);
-        assert_eq!(formatted, ["0.0s", "9.9s", "12s", "119s", "5m", "3h", "10d", "57y"]);
-        assert_eq!(age(-1.0), "0.0s");
-    }
 
     #[test]
     fn formatted_value_round_trips() {

@@ -5,17 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response};
-use hyper_util::rt::TokioIo;
+use peerage_base::http::HttpConnection;
 use peerage_model::guests::Health;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::discovery::EngineSite;
 use super::driver::EngineError;
@@ -38,10 +36,7 @@ pub(super) struct EngineHttpClient {
 }
 
 /// An HTTP connection, closed on drop.
-pub(super) struct Connection {
-    sender: SendRequest<Full<Bytes>>,
-    _task: AbortOnDropHandle<()>,
-}
+pub(super) struct Connection(HttpConnection<Full<Bytes>>);
 
 impl EngineHttpClient {
     pub(super) fn new(site: &EngineSite) -> Self {
@@ -56,7 +51,7 @@ impl EngineHttpClient {
         body: &str,
     ) -> Result<Response<Bytes>, EngineError> {
         let kept = match self.kept.take() {
-            Some(mut kept) => kept.sender.ready().await.ok().map(|()| kept),
+            Some(mut kept) => kept.0.ready().await.ok().map(|()| kept),
             None => None,
         };
         let mut connection = match kept {
@@ -111,10 +106,7 @@ impl EngineHttpClient {
                 place.display()
             )));
         }
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(EngineError::failed)?;
-        let task = tokio::spawn(async move { drop(connection.with_upgrades().await) });
-        Ok(Connection { sender, _task: AbortOnDropHandle::new(task) })
+        HttpConnection::handshake(stream).await.map(Connection).map_err(EngineError::failed)
     }
 }
 
@@ -126,7 +118,7 @@ impl Connection {
     ) -> Result<Response<Incoming>, EngineError> {
         let request = request.header(HOST, "localhost").header(CONTENT_TYPE, "application/json");
         let request = request.body(Full::from(body.to_owned())).map_err(EngineError::failed)?;
-        self.sender.send_request(request).await.map_err(|error| match error.is_parse() {
+        self.0.send(request).await.map_err(|error| match error.is_parse() {
             true => EngineError::failed(format!("its response is not valid HTTP: {error}")),
             false => {
                 EngineError::new(Health::Absent, "it closed the connection without a response")

@@ -3,12 +3,12 @@
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_api::ByteSize;
 use peerage_api::links::SetLinks;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::{ApiError, ErrorCode, HumanDuration, Operation as _};
 use peerage_model::access::{Area, Resource, Verb};
 
-use super::age::format_size;
 use super::datacenter::Tab;
 use super::identicon::{hue_class, identicon, sprite_icon};
 use super::page::{short_id, to_sentence, with_inline_code};
@@ -153,7 +153,7 @@ fn status_panel(view: &View, member: &Member) -> Markup {
                     }))
                 }
                 @if let (Some(used), Some(all)) = (member.memory_used_bytes, member.memory_bytes) {
-                    (vital(words.memory, html! { (format_size(used)) " " small { ((words.of_memory)(&format_size(all))) } }))
+                    (vital(words.memory, html! { (ByteSize(used).to_binary_units()) " " small { ((words.of_memory)(&ByteSize(all).to_binary_units())) } }))
                 }
                 @if let Some(uptime_s) = member.uptime_s {
                     (vital(words.uptime, view.age(uptime_s as f64)))

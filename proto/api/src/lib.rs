@@ -58,6 +58,7 @@ pub use operation::{
 pub use params::{Outline, ParamLocation};
 pub use peerage_crdt::to_nfc;
 pub use peerage_types::sealing::is_sealed;
+pub use peerage_types::size::ByteSize;
 pub use peerage_types::time::HumanDuration;
 pub use peerage_types::{text, values};
 pub use since::Since;

@@ -25,13 +25,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peerage_types::id::NodeId;
+use peerage_types::size::ByteSize;
 use peerage_types::time::Hlc;
 
 use super::change::Change;
 use super::document::{Document, ENDING_FIELDS, Evictable};
 use super::path::Path;
 use super::quota_error::{PrefixUsage, QuotaExceeded};
-use super::sizes::{Bytes, Sizes};
+use super::sizes::Sizes;
 use super::vector::Dot;
 use super::{Commit, Outputs, Replica, SignedChange, StoreOp, WriteError, is_seen};
 
@@ -82,7 +83,7 @@ impl QuotaUsage {
             format!(
                 "the settings are nearly full: of the {} allowed, more than {CLEAR_PERCENT} % is \
                  in use; writes that exceed the quota will be refused",
-                Bytes(self.limit)
+                ByteSize::from(self.limit)
             )
         })
     }

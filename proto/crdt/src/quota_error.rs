@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use peerage_types::size::ByteSize;
+
 use super::path::Path;
-use super::sizes::Bytes;
 
 /// A write would exceed the quota. Lists the documents that use the most space.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +42,8 @@ impl fmt::Display for QuotaExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { path, more, live, limit, history, largest } = self;
         let what = if path.is_reserved() { "the cluster's system records" } else { "the settings" };
-        let (live, limit, more) = (Bytes(*live), Bytes(*limit), Bytes(*more));
+        let (live, limit, more) =
+            (ByteSize::from(*live), ByteSize::from(*limit), ByteSize::from(*more));
         write!(f, "{what} are full: {live} of {limit} live, and this would be {more} more")?;
         for (index, holder) in largest.iter().enumerate() {
             f.write_str(if index == 0 { ". Most of it: " } else { "; " })?;
@@ -50,7 +52,11 @@ impl fmt::Display for QuotaExceeded {
         match history {
             0 => Ok(()),
             history => {
-                write!(f, ". History takes {}, and is evicted automatically", Bytes(*history))
+                write!(
+                    f,
+                    ". History takes {}, and is evicted automatically",
+                    ByteSize::from(*history)
+                )
             }
         }
     }
@@ -59,7 +65,7 @@ impl fmt::Display for QuotaExceeded {
 impl fmt::Display for PrefixUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { prefix, documents, live, largest, largest_live } = self;
-        let (live, largest_live) = (Bytes(*live), Bytes(*largest_live));
+        let (live, largest_live) = (ByteSize::from(*live), ByteSize::from(*largest_live));
         match documents {
             1 => write!(f, "{largest} {live}"),
             _ => write!(

@@ -1,7 +1,5 @@
 //! Storage accounting by category: live, tombstone and history.
 
-use std::fmt;
-
 /// The storage category of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -51,19 +49,6 @@ impl Sizes {
             Role::Live => &mut self.live,
             Role::Tombstone => &mut self.markers,
             Role::History => &mut self.history,
-        }
-    }
-}
-
-/// Displays a byte count in B, kB or MB.
-pub(super) struct Bytes(pub(super) usize);
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            b if b < 1_000 => write!(f, "{b} B"),
-            b if b < 1_000_000 => write!(f, "{:.1} kB", b as f64 / 1e3),
-            b => write!(f, "{:.1} MB", b as f64 / 1e6),
         }
     }
 }

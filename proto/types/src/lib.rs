@@ -11,6 +11,7 @@ pub mod links;
 pub mod log_throttle;
 pub mod notice;
 pub mod sealing;
+pub mod size;
 pub mod skew;
 pub mod text;
 pub mod time;

@@ -5,6 +5,8 @@
 //! password). Multi-line input (a configuration, a list of documents) keeps its line count, so that
 //! errors report the right line.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
 /// The byte order mark, which some editors put before a text.
 const BOM: char = '\u{feff}';
 
@@ -71,34 +73,23 @@ fn is_blank(c: char) -> bool {
 }
 
 /// Percent-encodes all but the unreserved characters (RFC 3986, section 2.3). With
-/// `slashes_divide`, `/` is kept too, so that the result can span path segments.
-pub fn url_encoded(text: &str, slashes_divide: bool) -> String {
-    let mut url = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                url.push(byte as char);
-            }
-            b'/' if slashes_divide => url.push('/'),
-            _ => url.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    url
+/// `keep_slashes`, `/` is kept too, so that the result can span path segments.
+pub fn url_encoded(text: &str, keep_slashes: bool) -> String {
+    const SEGMENT: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const PATH: &AsciiSet = &SEGMENT.remove(b'/');
+    utf8_percent_encode(text, if keep_slashes { PATH } else { SEGMENT }).to_string()
 }
 
 /// Decodes percent escapes and `+` in a query component. Returns `None` for an invalid escape or
 /// invalid UTF-8.
 pub fn url_decoded(text: &str) -> Option<String> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.bytes());
-    while let Some(byte) = rest.next() {
-        let mut digit = || char::from(rest.next()?).to_digit(16);
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => (digit()? * 16 + digit()?) as u8,
-            other => other,
-        });
+    // `percent_decode_str` would pass an invalid escape through.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return None;
     }
-    String::from_utf8(bytes).ok()
+    Some(percent_decode_str(&text.replace('+', " ")).decode_utf8().ok()?.into_owned())
 }
 
 #[cfg(test)]

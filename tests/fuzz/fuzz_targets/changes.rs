@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::{now, piece, pieces, replica, sow, write};
+use peerage_fuzz::{now, piece, pieces, replica, write_seed_corpus, write};
 use peerage_proto::replica::{AuditScope, Edit, Replica, SignedChange};
 use peerage_proto::roster::Roster;
 use serde_json::json;
@@ -73,7 +73,7 @@ fn read(body: &[u8]) -> Option<SignedChange> {
 }
 
 fuzz_target!(
-    init: sow([bodies()]),
+    init: write_seed_corpus([bodies()]),
     |data: &[u8]| {
         let mut changes: Vec<SignedChange> = pieces(data).filter_map(read).collect();
         // Drop the order-dependent cases: an omitted value is accepted only once another change has

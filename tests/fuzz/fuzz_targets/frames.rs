@@ -10,11 +10,11 @@ use peerage_proto::access::CallHead;
 use peerage_proto::admission::exchange::{
     InviteUsageRequest, InviteUsageResponse, JoinerFrame, MemberFrame,
 };
-use peerage_proto::certs::challenge::{Question, Reply};
+use peerage_proto::certs::challenge::{ChallengeRequest, Reply};
 use peerage_proto::guests;
 use peerage_proto::notify::Dispatch;
-use peerage_proto::replica::sync::{PushFrame, SyncFrame, verified};
-use peerage_proto::wire::{Answer, ClockReading, Detour, DuplicateIdentityProof, Hello};
+use peerage_proto::replica::sync::{PushFrame, SyncFrame, verify_changes};
+use peerage_proto::wire::{HelloResponse, ClockReading, RelayMessage, DuplicateIdentityProof, Hello};
 
 macro_rules! reads_back {
     ($frame:ty, $bytes:expr) => {
@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
     let Some((kind, bytes)) = data.split_first() else { return };
     match kind % 15 {
         0 => reads_back!(Hello, bytes),
-        1 => reads_back!(Answer, bytes),
+        1 => reads_back!(HelloResponse, bytes),
         2 => reads_back!(ClockReading, bytes),
         3 => reads_back!(JoinerFrame, bytes),
         4 => reads_back!(MemberFrame, bytes),
@@ -38,26 +38,26 @@ fuzz_target!(|data: &[u8]| {
         7 => reads_back!(SyncFrame, bytes),
         8 => {
             if let Ok(PushFrame::Changes { changes, .. }) = PushFrame::decode(bytes) {
-                let _ = verified(changes);
+                let _ = verify_changes(changes);
             }
         }
         9 => reads_back!(Dispatch, bytes),
-        10 => reads_back!(Question, bytes),
+        10 => reads_back!(ChallengeRequest, bytes),
         11 => drop(Reply::decode(bytes)),
-        12 => reads_back!(guests::Question, bytes),
-        13 => match guests::Answer::decode(bytes) {
-            Ok(guests::Answer::Seen { update: guests::Update::Whole(inventory), .. }) => {
+        12 => reads_back!(guests::GuestRpcRequest, bytes),
+        13 => match guests::GuestRpcResponse::decode(bytes) {
+            Ok(guests::GuestRpcResponse::Seen { update: guests::Update::Whole(inventory), .. }) => {
                 let inventory = inventory.bounded();
                 assert_eq!(inventory.clone().bounded(), inventory);
             }
-            Ok(guests::Answer::Seen { update: guests::Update::Delta(delta), .. }) => {
-                drop(guests::Inventory::default().after(delta));
+            Ok(guests::GuestRpcResponse::Seen { update: guests::Update::Delta(delta), .. }) => {
+                drop(guests::Inventory::default().with_delta(delta));
             }
             _ => {}
         },
         _ => {
             let _ = CallHead::decode(bytes);
-            let _ = Detour::decode(bytes);
+            let _ = RelayMessage::decode(bytes);
             let _ = DuplicateIdentityProof::decode(bytes);
         }
     }

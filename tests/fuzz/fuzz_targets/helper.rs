@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::sow;
+use peerage_fuzz::write_seed_corpus;
 use peerage_proto::helper::{Layout, MountUnit, Request, check_webroot_file};
 
 const SAMPLES: [&str; 6] = [
@@ -23,7 +23,7 @@ const SAMPLES: [&str; 6] = [
 ];
 
 fuzz_target!(
-    init: sow(SAMPLES.map(|sample| sample.as_bytes().to_vec())),
+    init: write_seed_corpus(SAMPLES.map(|sample| sample.as_bytes().to_vec())),
     |bytes: &[u8]| match serde_json::from_slice(bytes) {
         Ok(Request::Mount { id, storage }) => {
             let Ok(Layout { path, unit, folders, .. }) = storage.layout(&id, Path::new("/c")) else { return };

@@ -5,7 +5,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::{now, pieces, sow};
+use peerage_fuzz::{now, pieces, write_seed_corpus};
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::{Liveness, Outputs};
 use peerage_proto::overlay::KEPT_MAX;
@@ -40,7 +40,7 @@ fn sample() -> Vec<u8> {
 }
 
 fuzz_target!(
-    init: sow([sample()]),
+    init: write_seed_corpus([sample()]),
     |data: &[u8]| {
         let (mut core, _) = core(0);
         for (at, piece) in pieces(data).enumerate() {

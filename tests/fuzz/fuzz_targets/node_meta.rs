@@ -3,9 +3,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::{DATACENTER, now, piece, pieces, sow};
+use peerage_fuzz::{DATACENTER, now, piece, pieces, write_seed_corpus};
 use peerage_proto::identity::Keypair;
-use peerage_proto::vitals::{MESSAGE_MAX, NodeMeta, NodeMetaTable};
+use peerage_proto::node_meta::{MESSAGE_MAX, NodeMeta, NodeMetaTable};
 
 fn key(n: u8) -> Keypair {
     Keypair::from_seed([n; 32])
@@ -26,7 +26,7 @@ fn sample() -> Vec<u8> {
 }
 
 fuzz_target!(
-    init: sow([sample()]),
+    init: write_seed_corpus([sample()]),
     |data: &[u8]| {
         let (mut book, from) = (book(0), key(1).node_id());
         for (at, message) in pieces(data).enumerate() {

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::sow;
+use peerage_fuzz::write_seed_corpus;
 use peerage_proto::api::{Operation, operations};
 use peerage_proto::values;
 
@@ -40,7 +40,7 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 fuzz_target!(
-    init: sow(samples()),
+    init: write_seed_corpus(samples()),
     |data: &[u8]| {
         let Some((which, json)) = data.split_first() else { return };
         let Ok(json) = std::str::from_utf8(json) else { return };

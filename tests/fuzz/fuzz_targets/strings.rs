@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::sow;
+use peerage_fuzz::write_seed_corpus;
 use peerage_proto::address::Address;
 use peerage_proto::api::{Since, Span, Wait};
 use peerage_proto::replica::{Field, Path};
@@ -32,7 +32,7 @@ const SAMPLES: [&str; 6] = [
 ];
 
 fuzz_target!(
-    init: sow(SAMPLES.map(|sample| sample.as_bytes().to_vec())),
+    init: write_seed_corpus(SAMPLES.map(|sample| sample.as_bytes().to_vec())),
     |words: &str| {
         if let Ok(path) = Path::setting(words) {
             assert_eq!(Path::setting(path.as_str()).as_ref(), Ok(&path));
@@ -40,14 +40,14 @@ fuzz_target!(
         if let Ok(field) = Field::named(words) {
             assert_eq!(Field::named(field.as_str()).as_ref(), Ok(&field));
         }
-        let _ = values::typed(words);
-        let _ = values::altered(words);
+        let _ = values::parse_cli_value(words);
+        let _ = values::find_lossy_number(words);
         assert_round_trip::<Address>(words);
         assert_round_trip::<NodeName>(words);
         assert_round_trip::<Span>(words);
         assert_round_trip::<Since>(words);
         assert_round_trip::<Wait>(words);
-        let _ = text::decoded(words.as_bytes().to_vec());
+        let _ = text::decode_text(words.as_bytes().to_vec());
         let _ = text::without_comments(words);
         let _ = text::join_wrapped_token(words);
         let _ = text::url_decoded(words);

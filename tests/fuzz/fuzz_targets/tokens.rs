@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::{DATACENTER, now, sow};
+use peerage_fuzz::{DATACENTER, now, write_seed_corpus};
 use peerage_proto::access::{ApiToken, Ticket};
 use peerage_proto::id::TokenId;
 use peerage_proto::identity::Keypair;
@@ -35,7 +35,7 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 fuzz_target!(
-    init: sow(samples()),
+    init: write_seed_corpus(samples()),
     |text: &str| {
         if let Ok(information) = JoinInformation::parse(text) {
             let again = JoinInformation::parse(&information.to_string()).expect("it reads back");

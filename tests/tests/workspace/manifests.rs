@@ -14,6 +14,7 @@ const IO_FREE: &[&str] = &[
     "ed25519-dalek",
     "hpke",
     "humantime",
+    "percent-encoding",
     "rand",
     "regex-lite",
     "ring",
@@ -77,10 +78,10 @@ fn crates_depend_only_on_members_listed_before_them() {
 }
 
 #[test]
-fn cli_depends_only_on_the_api_types() {
+fn cli_depends_on_no_agent_internals() {
     let cli = crates().into_iter().find(|member| member.name == "peerage-cli").unwrap();
     let ours: Vec<_> = cli.dependencies.iter().filter(|name| is_workspace_crate(name)).collect();
-    assert_eq!(ours, ["peerage-api"]);
+    assert_eq!(ours, ["peerage-api", "peerage-base"]);
 }
 
 #[test]

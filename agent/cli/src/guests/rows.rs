@@ -2,11 +2,13 @@
 
 use std::time::SystemTime;
 
+use peerage_api::ByteSize;
+use peerage_api::HumanDuration;
 use peerage_api::guests::{Branch, Guest};
 
 use crate::Console;
 use crate::table::Table;
-use crate::text::{UNKNOWN, age, or_unknown, size};
+use crate::text::{UNKNOWN, or_unknown};
 
 pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
     let headings = [
@@ -45,7 +47,9 @@ pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
 pub(super) fn state(guest: &Guest) -> String {
     let (state, word) = (guest.state.as_str(), &guest.engine_state);
     match guest.age_s {
-        Some(age_s) => format!("{state} ({word}, {} ago)", age(age_s)),
+        Some(age_s) => {
+            format!("{state} ({word}, {} ago)", HumanDuration::from_secs_f64(age_s).to_compact())
+        }
         None if word.eq_ignore_ascii_case(state) => state.to_owned(),
         None => format!("{state}: {word}"),
     }
@@ -53,7 +57,12 @@ pub(super) fn state(guest: &Guest) -> String {
 
 pub(super) fn since(guest: &Guest) -> Option<String> {
     let at = humantime::parse_rfc3339(guest.since.as_deref()?).ok()?;
-    Some(age(SystemTime::now().duration_since(at).unwrap_or_default().as_secs_f64()))
+    Some(
+        HumanDuration::from_secs_f64(
+            SystemTime::now().duration_since(at).unwrap_or_default().as_secs_f64(),
+        )
+        .to_compact(),
+    )
 }
 
 pub(super) fn cpu(guest: &Guest) -> String {
@@ -61,7 +70,7 @@ pub(super) fn cpu(guest: &Guest) -> String {
 }
 
 pub(super) fn memory(guest: &Guest) -> String {
-    guest.memory_bytes.map_or(UNKNOWN.to_owned(), size)
+    guest.memory_bytes.map_or(UNKNOWN.to_owned(), |bytes| ByteSize(bytes).to_string())
 }
 
 /// Prints the reasons why a list may be incomplete.

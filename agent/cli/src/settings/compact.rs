@@ -1,9 +1,10 @@
 //! `peerage settings compact`.
 
+use peerage_api::ByteSize;
 use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};
 
 use super::super::table::Table;
-use super::super::text::{count, size};
+use super::super::text::count;
 use super::{CliResult, Client, Console};
 
 pub(super) async fn compact(client: &Client, console: &mut Console) -> CliResult {
@@ -21,7 +22,7 @@ pub(super) async fn compact(client: &Client, console: &mut Console) -> CliResult
 fn table(Compacted { before, after, .. }: &Compacted) -> Table {
     let mut table = Table::new(&["KEPT", "BEFORE", "AFTER"]);
     let mut row = |name: &str, of: fn(&SettingsUsage) -> u64| {
-        table.row([name, &size(of(before)), &size(of(after))]);
+        table.row([name, &ByteSize(of(before)).to_string(), &ByteSize(of(after)).to_string()]);
     };
     row("live", |usage| usage.live_bytes);
     row("history", |usage| usage.history_bytes);

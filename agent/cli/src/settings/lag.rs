@@ -1,9 +1,10 @@
 //! `settings lag`: the nodes that are not yet in sync with this one.
 
+use peerage_api::HumanDuration;
 use peerage_api::members::{Lag, ListLag};
 
 use super::super::table::Table;
-use super::super::text::{UNKNOWN, age, count, or_unknown, short};
+use super::super::text::{UNKNOWN, count, or_unknown, short};
 use super::{CliResult, Client, Console};
 
 /// Maximum number of lagging members named in the progress line.
@@ -23,7 +24,9 @@ pub(super) async fn lag(client: &Client, console: &mut Console) -> CliResult {
             (false, None) => UNKNOWN.to_owned(),
         };
         let behind = member.behind.map_or(UNKNOWN.to_owned(), |behind| count(behind, "change"));
-        let reported = age_s.map_or(UNKNOWN.to_owned(), |age_s| format!("{} ago", age(age_s)));
+        let reported = age_s.map_or(UNKNOWN.to_owned(), |age_s| {
+            format!("{} ago", HumanDuration::from_secs_f64(age_s).to_compact())
+        });
         table.row([
             name.as_str(),
             &holds,

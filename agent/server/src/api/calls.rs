@@ -11,12 +11,11 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Empty, Full, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::{ApiError, ErrorCode, HumanDuration, ROOT};
+use peerage_base::http::HttpConnection;
 use peerage_cluster::wire::{StreamCode, StreamKind};
 use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
 use peerage_model::access::{CallHead, Caller, Forwarded};
@@ -89,12 +88,9 @@ impl OutgoingCall {
                 "it is unknown whether the request was carried out: check when the node is back",
             )
         };
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
-        // This task drives the connection and exits once the response has been read.
-        tokio::spawn(connection);
+        let connection = HttpConnection::handshake(stream).await.map_err(|error| broken(&error))?;
         let response = tokio::select! {
-            response = sender.send_request(request) => response.map_err(|error| broken(&error))?,
+            response = connection.send_last(request) => response.map_err(|error| broken(&error))?,
             silent = node.wait_until_unresponsive() => return Err(silent),
         };
         Ok(response)

@@ -6,14 +6,11 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzEncoder;
 use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_ENCODING, HOST, HeaderName, HeaderValue, USER_AGENT};
-use hyper::{Request, Response, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use hyper::{Request, StatusCode, Uri};
+use peerage_base::http::HttpConnection;
 use peerage_types::web_request::WebRequest;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::Egress;
 
@@ -84,36 +81,4 @@ async fn exchange(
 }
 
 /// An HTTP/1.1 client connection. Dropping it closes the connection and ends its response bodies.
-pub struct Http {
-    sender: SendRequest<Full<Bytes>>,
-    _driving: AbortOnDropHandle<hyper::Result<()>>,
-}
-
-impl Http {
-    /// Starts an HTTP/1.1 connection over `stream`.
-    ///
-    /// # Errors
-    /// The stream fails.
-    pub async fn handshake(
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) -> hyper::Result<Self> {
-        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Self { sender, _driving: AbortOnDropHandle::new(tokio::spawn(driver)) })
-    }
-
-    /// Sends a request and returns once the response headers arrive.
-    ///
-    /// # Errors
-    /// The server closes the connection or does not speak HTTP.
-    pub async fn send(
-        &mut self,
-        request: Request<Full<Bytes>>,
-    ) -> hyper::Result<Response<Incoming>> {
-        self.sender.ready().await?;
-        self.sender.send_request(request).await
-    }
-
-    pub(super) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
-    }
-}
+pub type Http = HttpConnection<Full<Bytes>>;

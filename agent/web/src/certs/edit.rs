@@ -13,7 +13,6 @@ use peerage_server::api::ApiResult;
 use super::draft::{CertEditQuery, Draft};
 use super::status::reason_paragraph;
 use super::{ACCOUNTS, CA, CERTS, PLUGINS, form_page, item_path, modify_privilege};
-use crate::age::format_duration;
 use crate::view::View;
 
 pub(super) const PATH: &str = "/edit-cert";
@@ -90,7 +89,7 @@ fn plan_panel(view: &View, draft: &Draft, plan: &Plan) -> Markup {
                 ul.plan {
                     li.(if is_slow { "bad-plan" } else { "good-plan" }) {
                         h3 { span.s.(if is_slow { "warn" } else { "pass" }) { ((words.to_order)(plan.orders, plan.certificates)) } }
-                        p.big-n { @if is_slow { (format_duration(plan.seconds, view.messages().shell.units)) } @else { (words.at_once) } }
+                        p.big-n { @if is_slow { (view.duration(plan.seconds)) } @else { (words.at_once) } }
                         p { code.break { (plan.example.join(", ")) } }
                     }
                     @if plan.cheaper.is_some() {

@@ -1,10 +1,10 @@
 //! Shared components of the guest pages.
 
 use maud::{Markup, html};
+use peerage_api::ByteSize;
 use peerage_api::guests::{Action, Branch, Guest, Kind};
 use peerage_api::text::url_encoded;
 
-use crate::age::format_size;
 use crate::identicon::node_link;
 use crate::page::{to_sentence, with_inline_code};
 use crate::state::{guest_class, page_of_guest};
@@ -126,7 +126,7 @@ fn row(view: &View, guest: &Guest, picks: bool) -> Markup {
             td data-th=(words.engine) { (guest.engine) " " span.soft { (kind_label(view, guest.kind)) } }
             td data-th=(words.node) { (node_link(&guest.node_id, &guest.node)) }
             td.num data-th=(words.cpu) { @if let Some(cpu) = guest.cpu_percent { (format!("{cpu:.0}\u{a0}%")) } }
-            td.num data-th=(words.memory) { @if let Some(bytes) = guest.memory_bytes { (format_size(bytes)) } }
+            td.num data-th=(words.memory) { @if let Some(bytes) = guest.memory_bytes { (ByteSize(bytes).to_binary_units()) } }
             td data-th=(words.address) { @if let Some(address) = guest.addresses.first() { code { (address) } } }
             td.wide data-th=(words.managed_by) lang="en" { @if let Some(manager) = &guest.managed_by { (manager) } }
         }

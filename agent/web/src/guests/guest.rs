@@ -6,6 +6,7 @@ use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::ApiError;
+use peerage_api::ByteSize;
 use peerage_api::guests::{Action, Engine, GetGuest, Guest, GuestDetail, PowerRequirement, Sample};
 use peerage_model::access::Verb;
 use peerage_model::guests::SAMPLES_MAX;
@@ -13,7 +14,6 @@ use serde::Deserialize;
 
 use super::components::{TOPIC, action_label, form_value, kind_label, state_badge};
 use super::{power, tags};
-use crate::age::format_size;
 use crate::datacenter::Tab;
 use crate::identicon::{hue_class, identicon};
 use crate::page::{error_notice, to_sentence, with_error_status, with_inline_code};
@@ -148,7 +148,7 @@ fn load_panel(view: &View, GuestDetail { guest, samples, .. }: &GuestDetail) -> 
                     }
                     @if let Some(bytes) = guest.memory_bytes {
                         div.vital {
-                            span { (words.memory) } span {} span.big-n { (format_size(bytes)) }
+                            span { (words.memory) } span {} span.big-n { (ByteSize(bytes).to_binary_units()) }
                             (chart(samples, 1.0, |sample| sample.memory_bytes.map(|bytes| bytes as f64)))
                         }
                     }

@@ -3,12 +3,17 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Units, largest first: length in seconds, singular and plural. A year is 365 days.
+const MINUTE: u64 = 60;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
+const YEAR: u64 = 365 * DAY;
+
+/// Units, largest first: length in seconds, singular and plural.
 const UNITS: [(u64, &str, &str); 5] = [
-    (365 * 86_400, "year", "years"),
-    (86_400, "day", "days"),
-    (3_600, "h", "h"),
-    (60, "min", "min"),
+    (YEAR, "year", "years"),
+    (DAY, "day", "days"),
+    (HOUR, "h", "h"),
+    (MINUTE, "min", "min"),
     (1, "s", "s"),
 ];
 
@@ -25,6 +30,42 @@ impl HumanDuration {
     /// Creates a duration from milliseconds.
     pub const fn ms(ms: u64) -> Self {
         Self(Duration::from_millis(ms))
+    }
+
+    /// Creates a duration from seconds. A negative or invalid number counts as zero.
+    pub fn from_secs_f64(seconds: f64) -> Self {
+        Self(Duration::try_from_secs_f64(seconds).unwrap_or_default())
+    }
+
+    /// Formats the duration for a table cell, rounded to one unit: `0.4s`, `12s`, `5m`, `3h`, `2d`,
+    /// `3y`.
+    pub fn to_compact(self) -> String {
+        let seconds = self.0.as_secs_f64();
+        if seconds < 9.95 {
+            return format!("{seconds:.1}s");
+        }
+        let units = [(YEAR, 'y'), (DAY, 'd'), (HOUR, 'h'), (MINUTE, 'm')];
+        let largest = units.into_iter().find(|(unit, _)| self.0.as_secs() >= 2 * unit);
+        let (unit, symbol) = largest.unwrap_or((1, 's'));
+        format!("{:.0}{symbol}", seconds / unit as f64)
+    }
+
+    /// Formats the duration for the web UI, whose script updates it in the same format. `units`
+    /// names the second, minute, hour and day, separated by spaces.
+    pub fn to_localized(self, units: &str) -> String {
+        let part = |count: u64, unit: usize| {
+            format!("{count}\u{a0}{}", units.split(' ').nth(unit).unwrap_or_default())
+        };
+        let two_parts = |count: u64, unit: usize, remainder: u64| match remainder {
+            0 => part(count, unit),
+            _ => format!("{} {}", part(count, unit), part(remainder, unit - 1)),
+        };
+        match self.0.as_secs() {
+            s if s < MINUTE => part(s, 0),
+            s if s < HOUR => part(s / MINUTE, 1),
+            s if s < DAY => two_parts(s / HOUR, 2, s % HOUR / MINUTE),
+            s => two_parts(s / DAY, 3, s % DAY / HOUR),
+        }
     }
 }
 
@@ -94,6 +135,22 @@ mod tests {
             assert_eq!(HumanDuration::ms(ms).to_string(), words, "{ms} ms");
         }
         assert_eq!(HumanDuration(Duration::from_nanos(900)).to_string(), "0 s");
+    }
+
+    #[test]
+    fn compact_format_uses_one_unit() {
+        let formatted =
+            [-1.0, 0.04, 9.94, 12.4, 119.0, 300.0, 10_800.0, 864_000.0, 1_795_721_663.0]
+                .map(|seconds| HumanDuration::from_secs_f64(seconds).to_compact());
+        assert_eq!(formatted, ["0.0s", "0.0s", "9.9s", "12s", "119s", "5m", "3h", "10d", "57y"]);
+    }
+
+    #[test]
+    fn localized_format_uses_the_two_largest_units() {
+        let formatted = [0, 59, 61, 3 * HOUR + 12 * MINUTE, 2 * HOUR, 3 * DAY + 5 * HOUR]
+            .map(|seconds| HumanDuration::ms(seconds * 1000).to_localized("s min h d"))
+            .map(|text| text.replace('\u{a0}', " "));
+        assert_eq!(formatted, ["0 s", "59 s", "1 min", "3 h 12 min", "2 h", "3 d 5 h"]);
     }
 
     #[test]
