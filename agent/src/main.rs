@@ -83,7 +83,7 @@ fn run(line: CommandLine) -> Exit {
             if let Some(warning) = loaded.as_ref().ok().and_then(Config::warning) {
                 console.warn(warning);
             }
-            cli::config::show(loaded.map(|config| settings(&config)), &mut console)
+            cli::config::show(loaded.map(|config| settings(&config, line.json)), &mut console)
         }
         Some(Command::Reset(args)) if args.data_dir.is_some() => {
             let folder = args.data_dir.clone().unwrap_or_default();
@@ -209,7 +209,8 @@ fn flags(args: AgentArgs) -> Flags {
     Flags { config, data_dir, socket, listen, advertise, name, join, join_file, replace, web }
 }
 
-fn settings(config: &Config) -> Vec<Setting> {
+/// Lists the configuration. Only the JSON output, which scripts read, repeats keys under their aliases.
+fn settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
     let setting = |shown: &config::ConfigEntry| Setting {
         key: shown.key,
         value: match (shown.key, shown.value.as_slice()) {
@@ -222,7 +223,13 @@ fn settings(config: &Config) -> Vec<Setting> {
         },
         source: shown.source.clone(),
     };
-    config.entries().iter().map(setting).collect()
+    let is_alias = |key| config::KEY_ALIASES.iter().any(|(alias, _)| *alias == key);
+    config
+        .entries()
+        .iter()
+        .filter(|entry| with_aliases || !is_alias(entry.key))
+        .map(setting)
+        .collect()
 }
 
 /// Converts a configuration error. An invalid configuration exits with 2, after which the unit does

@@ -439,7 +439,8 @@ impl Agent {
             .arg(self.socket())
             .args(["--name", &self.name])
             // Tests must not use the host's real helper.
-            .env("PEERAGE_HANDS", self.file("hands.sock"))
+            // The alias, because the mixed-version tests also start older agents.
+            .env("PEERAGE_HANDS", self.file("helper.sock"))
             .args(&self.args)
             .envs(self.envs.iter().map(|(name, value)| (name, value)));
         // Tests must not see the host's guests either. A test that needs guests configures each

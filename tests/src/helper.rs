@@ -41,7 +41,7 @@ impl HelperProcess {
 
     /// Like [`HelperProcess::start_for`], on a lab host.
     pub fn start_on(host: Option<HelperHost>, agent: &Agent, list: &str) -> Self {
-        let (socket, file) = (agent.file("hands.sock"), agent.file("hands.toml"));
+        let (socket, file) = (agent.file("helper.sock"), agent.file("helper.toml"));
         let mut helper = Self { socket, config: file, host, child: None };
         helper.set_allowlist(list);
         helper.start();
@@ -62,7 +62,7 @@ impl HelperProcess {
         // A stale socket would make the wait below succeed too early.
         let _ = fs::remove_file(&self.socket);
         let mut helper = command::peerage();
-        helper.arg("hands").arg("--config").arg(&self.config).arg("--listen").arg(&self.socket);
+        helper.arg("helper").arg("--config").arg(&self.config).arg("--listen").arg(&self.socket);
         helper.stdin(Stdio::null());
         if let Some(host) = &self.host {
             host.network.enter(&mut helper);

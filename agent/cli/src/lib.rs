@@ -21,6 +21,7 @@ mod grant;
 mod group;
 mod guests;
 mod guide;
+mod help;
 mod helper;
 mod inspect;
 mod inventory;
@@ -66,17 +67,17 @@ pub use reset::reset_stopped;
 pub use restore::{RestoreArgs, confirm_identity_restore, print_identity_restore};
 
 /// The three quick-start lines at the top of the help.
-const QUICK_START: &str = "  peerage create NAME     on one host: create a cluster
-  peerage invite          there, or on any host that joined: print the Join Information
-  peerage join            on each other host: join with the Join Information";
+const QUICK_START: &str = "  peerage create NAME     Create Cluster, on the first host
+  peerage invite          print the Join Information, on any node
+  peerage join            Join Cluster, on each other host";
 
 /// Display order that places global options after a command's own.
 const GLOBAL_OPTION_ORDER: usize = 1000;
 
 const ABOUT: &str = "peerage joins Linux hosts into one cluster, without a master.";
 
-const AFTER_HELP: &str =
-    "Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent cannot be reached;
+const AFTER_HELP: &str = "\
+Exit codes: 0 done; 1 failed; 2 usage; 3 not found; 4 refused; 5 the agent cannot be reached;
 6 done here, but --wait was not reached in time.
 To try it on this host alone: peerage demo";
 
@@ -87,7 +88,6 @@ To try it on this host alone: peerage demo";
     version,
     about = ABOUT,
     before_help = format!("{ABOUT}\n\n{QUICK_START}"),
-    help_template = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}",
     after_help = AFTER_HELP,
     disable_help_subcommand = true
 )]
@@ -119,8 +119,8 @@ pub enum Command {
     Inspect(inspect::InspectArgs),
     /// Join a cluster with its Join Information
     Join(join::JoinArgs),
-    /// Reconnect to members that this node can no longer find, using Join Information from one of
-    /// them
+    /// Reconnect to lost members, with Join Information from one of them
+    #[command(name = "reconnect", alias = "meet")]
     Meet(reconnect::ReconnectArgs),
     /// Show the status of this node
     Status,
@@ -199,6 +199,7 @@ pub enum Command {
     /// Read the guide
     Guide(GuideArgs),
     /// Run the privileged helper, which performs root-only operations for the agent
+    #[command(name = "helper", alias = "hands")]
     Hands(HelperArgs),
     /// Run a demo cluster of real agents on this host
     Demo(DemoArgs),
@@ -230,7 +231,7 @@ impl CommandLine {
             let command = Some(Command::Agent(args));
             return Ok(Self { socket, through: None, json: false, command });
         }
-        let mut command = Self::command().version(version);
+        let mut command = help::with_command_groups(Self::command()).version(version);
         let parsed = command.try_get_matches_from_mut(&arguments).and_then(|mut matches| {
             Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
         });

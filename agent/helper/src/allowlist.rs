@@ -1,9 +1,6 @@
 //! The allowlist: the operations that root permits the agent to request on this host.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use peerage_engines::EngineSite;
@@ -11,6 +8,7 @@ use peerage_model::guests::Source;
 use peerage_model::helper::HostConfigKind;
 use serde::Deserialize;
 
+use super::allowlist_file::{legacy_path, merge, read_trusted};
 use super::dns::DnsHook;
 use super::exec::Command;
 use super::guests::{AllowedEngines, EngineAccess};
@@ -20,7 +18,7 @@ use super::mount::AllowedStorage;
 use super::webroot::Webroots;
 
 /// Default path of the allowlist.
-pub const FILE: &str = "/etc/peerage/hands.toml";
+pub const FILE: &str = "/etc/peerage/helper.toml";
 
 /// Maximum command timeout that the allowlist may set, in seconds.
 pub(super) const TIMEOUT_SECONDS_MAX: u64 = 3600;
@@ -63,27 +61,38 @@ pub(super) struct AllowedDir {
 }
 
 impl Allowlist {
-    /// Reads and validates the allowlist. If the file does not exist, nothing is allowed.
+    /// Reads and validates the allowlist: the file at `path`, and the legacy file beside it. If
+    /// neither exists, nothing is allowed.
     ///
     /// # Errors
-    /// A message that describes what is wrong with the file.
+    /// A message that describes what is wrong with a file.
     pub(super) fn read(path: &Path) -> Result<Self, String> {
-        let wrong = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
-        let mut file = match File::open(path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Self { source: path.to_owned(), ..Self::default() });
-            }
-            Err(error) => return Err(wrong(&format_args!("cannot be read: {error}"))),
-        };
-        let mut text = String::new();
-        let found = file.metadata().and_then(|found| file.read_to_string(&mut text).map(|_| found));
-        let found = found.map_err(|error| wrong(&format_args!("cannot be read: {error}")))?;
-        let own = rustix::process::geteuid().as_raw();
-        if ![0, own].contains(&found.uid()) || found.mode() & 0o022 != 0 {
-            return Err(wrong(&"is writable by users other than root, so it is ignored"));
+        let text = read_trusted(path)?;
+        let current = Self::parse(&text, path)?;
+        let Some(legacy_path) = legacy_path(path) else { return Ok(current) };
+        let legacy_text = read_trusted(&legacy_path)?;
+        let legacy = Self::parse(&legacy_text, &legacy_path)?;
+        if legacy.is_empty() {
+            return Ok(current);
         }
-        let parsed: Self = toml::from_str(&text).map_err(|error| {
+        // Messages then name the file that the administrator maintains.
+        if current.is_empty() {
+            return Ok(legacy);
+        }
+        let merged = merge(&legacy_text, &text).map_err(|error| {
+            format!("cannot combine {} and {}: {error}", legacy_path.display(), path.display())
+        })?;
+        Self::parse(&merged, path)
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self { source: self.source.clone(), ..Self::default() }
+    }
+
+    /// Parses and validates the contents of the file at `path`.
+    fn parse(text: &str, path: &Path) -> Result<Self, String> {
+        let wrong = |why: &dyn std::fmt::Display| format!("{} {why}", path.display());
+        let parsed: Self = toml::from_str(text).map_err(|error| {
             wrong(&format_args!("cannot be parsed: {}", error.to_string().trim()))
         })?;
         let of_storages = parsed.storage.iter().flat_map(|mounts| &mounts.folders);

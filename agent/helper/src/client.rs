@@ -14,6 +14,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::allowlist::{FILE, TIMEOUT_SECONDS_MAX};
+use super::allowlist_file::legacy_path;
 use super::listen;
 
 /// Timeout for a response. Commands have their own, shorter timeouts.
@@ -151,9 +152,14 @@ impl HelperClient {
         }
     }
 
-    /// Returns the paths that change when root allows something new: the default allowlist and the
-    /// socket.
-    pub fn watched_paths(&self) -> [PathBuf; 2] {
+    /// Returns the allowlist's default files, including the legacy one, and the socket. One of them
+    /// changes when root allows something new.
+    pub fn paths_to_watch(&self) -> Vec<PathBuf> {
+        self.files().into_iter().chain(legacy_path(FILE.as_ref())).collect()
+    }
+
+    /// Returns the default allowlist and the socket.
+    pub fn files(&self) -> [PathBuf; 2] {
         [FILE.into(), self.socket.clone()]
     }
 

@@ -8,6 +8,7 @@
 //! hooks. For guests, it talks to allowlisted engines.
 
 mod allowlist;
+mod allowlist_file;
 mod bundle;
 mod client;
 mod deploy;

@@ -66,7 +66,7 @@ impl Node {
         let config = self.home.join("peerage.toml");
         fs::write(
             &config,
-            format!("hands = {:?}\nguests = \"off\"\n", self.home.join("hands.sock")),
+            format!("helper = {:?}\nguests = \"off\"\n", self.home.join("helper.sock")),
         )?;
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(std::env::current_exe()?);

@@ -139,7 +139,7 @@ impl Agent {
         let web = listener.local_addr().unwrap();
         let standing = WebStatus::Serving { address: web, certificate: certificate.clone() };
         let sign_in = SignIn::new(node.clone(), rights);
-        let helper = HelperClient::at(folder.path().join("hands.sock"));
+        let helper = HelperClient::at(folder.path().join("helper.sock"));
         let programs = Programs::new(None, None, helper.clone(), folder.path());
         let mut places: EnginePaths = Engine::ALL.map(|engine| (engine, None)).into();
         if variant == Variant::WithGuest {

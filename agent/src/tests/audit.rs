@@ -77,14 +77,14 @@ async fn revert_requires_write_permission_on_each_document() {
     honest.run_ok("user add eddy").await;
     honest.run_ok("grant add --to user:eddy --role SettingsEditor --path /settings/evil").await;
     let eddy = honest.bearer("t", "eddy", "SettingsEditor@/settings/evil").await;
-    let take_back =
-        async |body: &str| honest.request_as("POST /api/v1/deeds/pve-2", &eddy, body).await;
-    let refused = take_back(r#"{"since": "1h"}"#).await;
+    let revert =
+        async |body: &str| honest.request_as("POST /api/v1/audit/pve-2", &eddy, body).await;
+    let refused = revert(r#"{"since": "1h"}"#).await;
     assert!(refused.status == 403 && !refused.body.contains("dns/lan"), "{refused:?}");
-    let done = take_back(r#"{"since": "1h", "path": "evil"}"#).await;
+    let done = revert(r#"{"since": "1h", "path": "evil"}"#).await;
     assert_eq!(done.status, 200, "{done:?}");
     assert_eq!(field_values(&done.json()["documents"], "path"), ["evil/plan"]);
-    let seen = honest.request_as("GET /api/v1/deeds/pve-2", &eddy, "").await.json();
+    let seen = honest.request_as("GET /api/v1/audit/pve-2", &eddy, "").await.json();
     assert_eq!(field_values(&seen, "path"), ["evil/plan"], "nothing else is shown");
 }
 
@@ -92,12 +92,12 @@ async fn revert_requires_write_permission_on_each_document() {
 async fn audit_page_lists_and_reverts_changes() {
     let (honest, _compromised) = compromised_pair().await;
     let who = honest.sign_in_as_root().await;
-    let page = honest.browse("GET /nodes/pve-2/deeds", &[&who], "").await.body;
+    let page = honest.browse("GET /nodes/pve-2/audit", &[&who], "").await.body;
     for text in ["6.6.6.6", "peerage user remove mallory", "Revert its changes"] {
         assert!(page.contains(text), "{text}: {page}");
     }
     let form = "content-type: application/x-www-form-urlencoded";
-    let done = honest.browse("POST /nodes/pve-2/deeds", &[form, &who], "since=1h").await;
+    let done = honest.browse("POST /nodes/pve-2/audit", &[form, &who], "since=1h").await;
     assert!(done.status == 200 && done.body.contains("were reverted"), "{done:?}");
     assert_eq!(honest.run_ok("settings get dns/lan server").await.out, "10.0.0.1\n");
 }

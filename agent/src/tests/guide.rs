@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory};
 use peerage_proto::api::schema::{FieldInfo, SectionInfo};
+use peerage_proto::notice::NoticeKind;
 use peerage_proto::settings::SECTIONS;
 
 use crate::cli::CommandLine;
@@ -160,7 +161,7 @@ fn the_guide_lists_the_metrics_as_they_are() {
         "metrics",
         &format!(
             "# All metrics\n\nWhat `/metrics` reports about a node, for Prometheus and similar \
-             systems. [Monitoring](monitoring) says how to read it.\n\n| metric | kind | \
+             systems. [Monitoring](monitoring.md) says how to read it.\n\n| metric | kind | \
              description |\n| --- | --- | --- |\n{rows}"
         ),
     );
@@ -170,7 +171,7 @@ fn the_guide_lists_the_metrics_as_they_are() {
 fn the_guide_lists_the_fields_of_every_section() {
     let mut text =
         "# All sections of the settings\n\nWhich fields the documents of each section have; \
-         `peerage settings schema` shows the same. [Settings](settings) says how to write them.\n"
+         `peerage settings schema` shows the same. [Settings](settings.md) says how to write them.\n"
             .to_owned();
     for section in SECTIONS.iter().map(SectionInfo::of) {
         let path = match &section.id {
@@ -213,9 +214,21 @@ fn every_topic_has_a_title_summary_and_valid_links() {
         assert!(topic.text.starts_with("# ") && topic.about().ends_with('.'), "{}", topic.name);
         for link in topic.text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let name = link.split('#').next().unwrap_or_default();
-            let leads =
-                link.starts_with("https://") || name.is_empty() || Topic::named(name).is_some();
-            assert!(leads, "{}: {link}", topic.name);
+            // Links name files, so that they also work in the repository.
+            let is_topic = TOPICS.iter().any(|target| name == format!("{}.md", target.name));
+            assert!(
+                link.starts_with("https://") || name.is_empty() || is_topic,
+                "{}: {link}",
+                topic.name
+            );
         }
+    }
+}
+
+#[test]
+fn troubleshooting_lists_every_notice() {
+    let text = Topic::named("troubleshooting").unwrap().text;
+    for kind in NoticeKind::ALL.map(NoticeKind::as_str) {
+        assert!(text.contains(&format!("\n| `{kind}` | ")), "no row for the notice {kind}");
     }
 }

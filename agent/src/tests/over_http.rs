@@ -60,6 +60,36 @@ async fn every_documented_route_responds() {
 }
 
 #[tokio::test]
+async fn released_routes_and_their_aliases_respond_alike() {
+    let agent = Agent::start().await;
+    agent.run_ok("create lab").await;
+    agent.run_ok("settings set hooks/a run=b").await;
+    for (released, alias) in [
+        ("POST /api/v1/meet", "POST /api/v1/reconnect"),
+        ("POST /api/v1/settle/hooks/a", "POST /api/v1/resolve/hooks/a"),
+        ("GET /api/v1/deeds/pve-9", "GET /api/v1/audit/pve-9"),
+        ("GET /api/v1/effects/hooks/none", "GET /api/v1/apply-status/hooks/none"),
+    ] {
+        let (old, new) = (agent.request(released, "").await, agent.request(alias, "").await);
+        assert!(!old.body.contains("there is nothing at"), "{released}: {old:?}");
+        assert_eq!((old.status, old.body), (new.status, new.body), "{alias}");
+    }
+    let headers =
+        ["content-type: application/x-www-form-urlencoded", &agent.sign_in_as_root().await];
+    for (released, alias, status) in [
+        ("GET /nodes/pve-1/deeds", "GET /nodes/pve-1/audit", 200),
+        ("GET /effects/hooks/a", "GET /apply-status/hooks/a", 200),
+        ("GET /eyes", "GET /impersonate", 303),
+        ("POST /look", "POST /preferences", 303),
+    ] {
+        for line in [released, alias] {
+            let body = if line.starts_with("POST") { "language=en&theme=dark&to=/" } else { "" };
+            assert_eq!(agent.browse(line, &headers, body).await.status, status, "{line}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn head_has_the_true_content_length_or_none() {
     let agent = Agent::start().await;
     let length = agent.request("GET /api/v1/openapi.json", "").await.body.len();

@@ -138,7 +138,8 @@ async fn language_follows_the_browser_until_chosen() {
     let page = async |headers: &[&str]| agent.browse("GET /sign-in", headers, "").await.body;
     let chinese = page(&["accept-language: zh-TW,en;q=0.5"]).await;
     assert!(chinese.contains("<html lang=\"zh-Hant\"") && chinese.contains("登入"), "{chinese}");
-    let chosen = agent.browse("POST /look", &[FORM], "language=en&theme=dark&to=/sign-in").await;
+    let chosen =
+        agent.browse("POST /preferences", &[FORM], "language=en&theme=dark&to=/sign-in").await;
     assert!(chosen.status == 303 && chosen.head.contains("language=en; Path=/"), "{chosen:?}");
     let kept = page(&["accept-language: zh-TW", "cookie: language=en; theme=dark"]).await;
     assert!(kept.contains("<html lang=\"en\" data-theme=\"dark\""), "{kept}");

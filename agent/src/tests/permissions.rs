@@ -256,7 +256,7 @@ async fn events_and_notices_name_no_hidden_document() {
         }
     }
     let session = sign_in_ada(&first, PASSWORD).await;
-    for page in ["/", "/nodes", "/nodes/pve-2", "/effects/templates/web"] {
+    for page in ["/", "/nodes", "/nodes/pve-2", "/apply-status/templates/web"] {
         let reply = first.browse(&format!("GET {page}"), &[&session], "").await;
         assert_eq!(reply.status, 200, "{page}");
         let named = ["templates", "notify", "app"].map(|section| format!("{section}/{HIDDEN} "));

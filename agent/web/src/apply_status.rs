@@ -38,7 +38,7 @@ async fn page(view: View, path: String, tested: Option<Result<Tested, ApiError>>
             div { h1 { (title) } }
             div.acts {
                 @if can_test {
-                    form method="post" action={ "/effects/" (url_encoded(&path, true)) } {
+                    form method="post" action={ "/apply-status/" (url_encoded(&path, true)) } {
                         button.btn { (words.send_test) }
                     }
                 }

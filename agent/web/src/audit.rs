@@ -132,7 +132,7 @@ async fn page(view: &View, node: &str, since: Since, error: Option<&ApiError>) -
                         })),
                         Err(error) => (panel(words.take_back, &error_notice(error))),
                         Ok(would) if is_empty_revert(would) => (panel(words.take_back, &html! { p.soft { (words.nothing) } })),
-                        Ok(would) => form.panel method="post" action={ "/nodes/" (member.id) "/deeds" } {
+                        Ok(would) => form.panel method="post" action={ "/nodes/" (member.id) "/audit" } {
                             header { h2 { (words.take_back) } }
                             div.body { p { (words.means) } (revert_summary(view, would)) }
                             div.foot {
@@ -160,9 +160,9 @@ fn range_links(view: &View, node: &str) -> Markup {
     html! {
         nav.sub.flat aria-label=(words.since) {
             @for hours in RANGE_HOURS {
-                a href={ "/nodes/" (node) "/deeds?since=" (hours) "h" } { (view.age((hours * 3600) as f64)) }
+                a href={ "/nodes/" (node) "/audit?since=" (hours) "h" } { (view.age((hours * 3600) as f64)) }
             }
-            a href={ "/nodes/" (node) "/deeds?since=ever" } { (words.ever) }
+            a href={ "/nodes/" (node) "/audit?since=ever" } { (words.ever) }
         }
     }
 }

@@ -117,8 +117,8 @@ impl Tab {
             Self::Settings | Self::Conflicts => "settings",
             Self::Guests => "guests",
             Self::Certs => "certificates",
-            Self::Reachability => "when-something-fails",
-            Self::Permissions => "rights",
+            Self::Reachability => "troubleshooting",
+            Self::Permissions => "permissions",
             Self::Events => "monitoring",
         }
     }

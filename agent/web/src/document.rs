@@ -213,7 +213,7 @@ async fn page(
             div { h1 { (path) } ul.facts { (facts) } }
             div.acts {
                 @if document.is_some() {
-                    a.btn href={ "/effects/" (url_encoded(path, true)) } { (words.effects) }
+                    a.btn href={ "/apply-status/" (url_encoded(path, true)) } { (words.effects) }
                 }
                 @if can_reveal {
                     form method="post" action={ "/reveal/" (url_encoded(path, true)) } { button.btn { (words.reveal) } }

@@ -101,7 +101,8 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/nodes/{node}", get(node::show))
         .route("/nodes/{node}/rename", get(membership::show_rename).post(membership::rename))
         .route("/nodes/{node}/accept", post(membership::accept).get(redirect_home))
-        .route("/nodes/{node}/deeds", get(audit::show).post(audit::revert))
+        .route("/nodes/{node}/audit", get(audit::show).post(audit::revert))
+        .route("/nodes/{node}/deeds", get(audit::show).post(audit::revert)) // Released alias.
         .route("/nodes/{node}/confirm", post(membership::confirm).get(redirect_home))
         .route(own_links::PATH, get(own_links::show).post(own_links::change))
         .route("/rename", get(membership::show_rename_cluster).post(membership::rename_cluster))
@@ -115,7 +116,8 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/confirm/{*path}", post(change::confirm).get(redirect_home))
         .route("/approve/{*path}", post(approval::approve).get(redirect_home))
         .route("/history/{*path}", get(history::show))
-        .route("/effects/{*path}", get(apply_status::show).post(apply_status::test))
+        .route("/apply-status/{*path}", get(apply_status::show).post(apply_status::test))
+        .route("/effects/{*path}", get(apply_status::show).post(apply_status::test)) // Released alias.
         .route("/reveal/{*path}", post(reveal::reveal).get(redirect_home))
         .route(import::PATH, get(import::show).post(import::apply))
         .route(rollback::PATH, get(rollback::show).post(rollback::roll_back))
@@ -147,14 +149,16 @@ pub fn pages(agent: Agent) -> Router {
         .route(identity::PATH, get(identity::show).post(identity::reset))
         .route("/account", get(account::show).post(account::change))
         .route(totp::PATH, get(totp::show).post(totp::change))
-        .route("/eyes", post(permissions::impersonate).get(redirect_home))
+        .route("/impersonate", post(permissions::impersonate).get(redirect_home))
+        .route("/eyes", post(permissions::impersonate).get(redirect_home)) // Released alias.
         .route("/api", get(operations::show))
         .route_layer(from_fn(require_sign_in));
     Router::new()
         .route("/joining", get(join::steps))
         .route("/guide", get(guide::contents))
         .route("/guide/{topic}", get(guide::topic))
-        .route("/look", post(preferences::save))
+        .route("/preferences", post(preferences::save))
+        .route("/look", post(preferences::save)) // Released alias.
         .route("/sign-in", get(sign_in::show).post(sign_in::sign_in))
         .route("/sign-out", post(sign_in::sign_out))
         .merge(of_the_signed_in)

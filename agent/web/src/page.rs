@@ -128,7 +128,7 @@ impl View {
             @if let (Some(_), Ok(user)) = (&self.impersonator, &self.asking.who) {
                 div.banner {
                     p { b { ((words.as_other)(&user.to_string())) } }
-                    form.acts method="post" action="/eyes" {
+                    form.acts method="post" action="/impersonate" {
                         input type="hidden" name="user" value="";
                         button.btn { (words.own_view) }
                     }
@@ -209,7 +209,7 @@ impl View {
                     // Changing a preference reloads the page, which would lose the response to a
                     // form, such as a secret that is shown only once.
                     @if !self.is_form_response {
-                    form method="post" action="/look" {
+                    form method="post" action="/preferences" {
                         input type="hidden" name="to" value=(self.here);
                         p.small.soft { (words.language) }
                         @for language in Language::ALL {

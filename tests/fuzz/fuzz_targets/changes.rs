@@ -85,7 +85,7 @@ fuzz_target!(
         let _ = Roster::of(&one);
         for change in &changes {
             let audit = AuditScope::of(&one, change.dot.writer.node, 0, now(2).wall_ms);
-            let _ = audit.edits(&one, None, 0);
+            let _ = audit.undo_edits(&one, None, 0);
         }
     }
 );

@@ -103,7 +103,7 @@ impl Host {
     #[track_caller]
     pub fn allow_engines(&self) {
         let all = "['docker', 'podman', 'libvirt', 'incus', 'lxc', 'machined']";
-        self.shell(&format!("printf \"[guests]\\npower = {all}\\n\" >>/etc/peerage/hands.toml"));
+        self.shell(&format!("printf \"[guests]\\npower = {all}\\n\" >>/etc/peerage/helper.toml"));
     }
 
     /// Returns a guest as listed by this host's agent, or null if it is not listed.

@@ -119,7 +119,7 @@ fn unit_limits_exceed_the_agents_resource_use() {
 
 #[test]
 fn example_helper_allowlist_is_valid() {
-    let example = fs::read_to_string(binary::workspace().join("deploy/hands.toml")).unwrap();
+    let example = fs::read_to_string(binary::workspace().join("deploy/helper.toml")).unwrap();
     assert!(
         example.lines().all(|line| line.is_empty() || line.starts_with('#')),
         "a fresh installation allows nothing"

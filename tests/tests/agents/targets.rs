@@ -212,7 +212,7 @@ mod system {
         set_matcher(&fleet, json!({"target": ["mail"], "match-field": ["exact:path=app/x"]}));
         fleet[0].set("app/x", json!({"n": 1}));
         let fails =
-            |agent: &Agent| agent.why_not_in_use("notify/mail").to_string().contains("hands");
+            |agent: &Agent| agent.why_not_in_use("notify/mail").to_string().contains("helper");
         let first =
             until("the first sender fails", SOON, || fleet.iter().position(fails), Option::is_some);
 

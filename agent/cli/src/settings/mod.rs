@@ -65,6 +65,7 @@ pub enum SettingsCommand {
     /// List conflicts: concurrent edits of the same field
     Conflicts,
     /// Resolve a conflict by choosing an edit or setting another value
+    #[command(name = "resolve", alias = "settle")]
     Settle(write::ResolveArgs),
     /// List the secrets that former members know, until you rotate them
     Secrets,

@@ -16,12 +16,12 @@ const HOOK: &str = "[dns.own]\nvariables = ['KEY']\nrun = ['sh', '~/hook']\n";
 async fn http01_port_is_passed_if_allowed_and_free() {
     let host = TestHelper::with_allowlist("");
     assert_refused(host.client.listen().await, "[http-01]");
-    host.write("hands.toml", "[http-01]\nlisten = '[::]:0'");
+    host.write("helper.toml", "[http-01]\nlisten = '[::]:0'");
     let listener = host.client.listen().await.unwrap();
     let port = listener.local_addr().unwrap().port();
     assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
-    host.write("hands.toml", &format!("[http-01]\nlisten = '[::]:{port}'"));
+    host.write("helper.toml", &format!("[http-01]\nlisten = '[::]:{port}'"));
     assert_refused(host.client.listen().await, "webroot or proxy");
 }
 
@@ -103,7 +103,7 @@ async fn hook_gets_only_allowed_variables_and_leaks_no_secret() {
         (format!("{HOOK}style = 'certbot'\ncleanup = []"), "names no program"),
         (format!("{HOOK}style = 'acme.sh'"), "one file of dnsapi"),
     ] {
-        host.write("hands.toml", &list);
+        host.write("helper.toml", &list);
         assert_refused(host.dns(dns_change()).await, expected);
     }
 }

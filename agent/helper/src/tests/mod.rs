@@ -1,7 +1,8 @@
 //! Tests of the certificate requests, sent over a socket as the agent sends them.
 
 mod challenges;
-mod deploying;
+mod deploy;
+mod legacy_file;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -25,8 +26,8 @@ impl TestHelper {
         let socket = folder.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();
         let host = Self { folder, client: HelperClient::at(socket) };
-        host.write("hands.toml", list);
-        let work = HelperServer::new(host.path("hands.toml"));
+        host.write("helper.toml", list);
+        let work = HelperServer::new(host.path("helper.toml"));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(work.clone().handle_connection(stream));

@@ -10,8 +10,8 @@ use figment::{Metadata, Profile, Provider};
 use peerage_types::text;
 
 use super::{
-    ConfigError, Environment, FILE, FILE_VARIABLE, Flags, HELPER_SOCKET, KEYS, Listen, SOCKET,
-    WebListen,
+    ConfigError, Environment, FILE, FILE_VARIABLE, Flags, HELPER_SOCKET, KEY_ALIASES, KEYS, Listen,
+    SOCKET, WebListen,
 };
 
 /// Prefix of our environment variables.
@@ -45,7 +45,7 @@ pub(super) fn defaults() -> Layer {
         ("log", "info"),
         ("group", "peerage"),
         ("web", WebListen::DEFAULT),
-        ("hands", HELPER_SOCKET),
+        ("helper", HELPER_SOCKET),
         ("connections", "48"),
     ];
     let mut values: Dict =
@@ -80,18 +80,32 @@ pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
         source_name: source.clone(),
         message: error.kind.to_string(),
     })?;
-    let values = profiles.remove(&Profile::Default).unwrap_or_default();
+    let mut values = profiles.remove(&Profile::Default).unwrap_or_default();
+    for (alias, key) in KEY_ALIASES {
+        if let Some(value) = values.remove(alias)
+            && values.insert(key.to_owned(), value).is_some()
+        {
+            let message = format!("{alias} is another name for it: remove one of the two");
+            return Err(ConfigError::Invalid { key: key.to_owned(), source_name: source, message });
+        }
+    }
     match values.keys().find(|key| !KEYS.contains(&key.as_str())) {
         Some(key) => Err(ConfigError::UnknownKey { key: key.clone(), source_name: source }),
         None => Ok(Layer { source, values }),
     }
 }
 
+/// Returns the key that a variable sets, given its name without the prefix.
+fn variable_key(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    KEY_ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, key)| (*key).to_owned())
+}
+
 /// Returns the variables that have our prefix but match no key. They may be misspelt, or set by an
 /// orchestrator for a service called peerage (`PEERAGE_PORT_4747_UDP`).
 pub(super) fn unknown_variables(environment: &Environment) -> Vec<String> {
     let is_unknown = |variable: &&String| {
-        let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(str::to_ascii_lowercase);
+        let key = variable.strip_prefix(ENVIRONMENT_PREFIX).map(variable_key);
         *variable != FILE_VARIABLE && key.is_some_and(|key| !KEYS.contains(&key.as_str()))
     };
     environment.keys().filter(is_unknown).cloned().collect()
@@ -107,7 +121,7 @@ pub(super) fn environment(environment: &Environment) -> Result<Vec<Layer>, Confi
             continue;
         }
         let source = format!("the environment variable {variable}");
-        let key = key.to_ascii_lowercase();
+        let key = variable_key(key);
         if !KEYS.contains(&key.as_str()) {
             continue;
         }

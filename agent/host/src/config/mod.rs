@@ -65,9 +65,12 @@ const KEYS: [&str; 23] = [
     "mirror",
     "mirror_secrets",
     "credentials",
-    "hands",
+    "helper",
     "guests",
 ];
+
+/// Released names of keys, as (alias, key).
+pub const KEY_ALIASES: [(&str, &str); 1] = [("hands", "helper")];
 
 /// The boolean keys.
 pub const FLAGS: [&str; 3] = ["replace", "web_metrics_open", "mirror_secrets"];
@@ -376,7 +379,7 @@ impl Config {
             web,
             mirror: raw.mirror.map(|folder| MirrorConfig { folder, secrets }),
             credentials: raw.credentials,
-            hands: raw.hands,
+            hands: raw.helper,
             connections: parse_connections(&raw.connections)
                 .map_err(|message| wrong("connections", message))?,
             guests: guests::read(raw.guests).map_err(|message| wrong("guests", message))?,
@@ -429,7 +432,8 @@ impl Config {
         ))
     }
 
-    /// Returns each key with its value and source, in a fixed order.
+    /// Returns each key with its value and source, in a fixed order, followed by the
+    /// [aliases](KEY_ALIASES).
     pub fn entries(&self) -> &[ConfigEntry] {
         &self.entries
     }
@@ -495,7 +499,7 @@ struct UnvalidatedConfig {
     mirror: Option<PathBuf>,
     mirror_secrets: bool,
     credentials: Option<PathBuf>,
-    hands: PathBuf,
+    helper: PathBuf,
     guests: Option<Value>,
     connections: Value,
 }
@@ -543,7 +547,8 @@ fn display_entries(figment: &Figment) -> Vec<ConfigEntry> {
         };
         ConfigEntry { key, value, source: source_of(figment, key) }
     };
-    KEYS.into_iter().map(row).collect()
+    let aliases = KEY_ALIASES.map(|(alias, key)| ConfigEntry { key: alias, ..row(key) });
+    KEYS.into_iter().map(row).chain(aliases).collect()
 }
 
 fn to_config_error(error: figment::Error) -> ConfigError {

@@ -171,6 +171,24 @@ fn a_file_that_was_named_must_exist() {
 }
 
 #[test]
+fn helper_socket_can_be_set_under_either_name() {
+    for name in ["helper", "hands"] {
+        let (_directory, file) = write_config(&format!("{name} = '/run/file.sock'"));
+        assert_eq!(load(file.clone(), &[]).unwrap().hands, Path::new("/run/file.sock"));
+        for variable in ["PEERAGE_HELPER", "PEERAGE_HANDS"] {
+            let config = load(file.clone(), &[(variable, "/run/variable.sock")]).unwrap();
+            assert_eq!(config.hands, Path::new("/run/variable.sock"));
+            assert_eq!(config.warning(), None);
+            let entry = config.entries().iter().find(|entry| entry.key == name).unwrap();
+            assert_eq!(entry.value, ["/run/variable.sock"]);
+        }
+    }
+    let (_directory, file) = write_config("helper = '/a'\nhands = '/b'");
+    let error = load(file, &[]).unwrap_err();
+    assert!(error.contains("hands is another name for it"), "{error}");
+}
+
+#[test]
 fn join_and_join_file_conflict() {
     let (_folder, file) = write_config("join_file = '/x'\n");
     let error = load(file, &[("PEERAGE_JOIN", "peerage1-x")]).unwrap_err();

@@ -26,6 +26,15 @@ use super::stream::StreamLimiter;
 use super::{live, openapi};
 use crate::api::{Agent, Serve};
 
+/// Second routes, as (the operation's path, its alias). Our own clients use the operation's path,
+/// which agents of every version serve.
+const PATH_ALIASES: [(&str, &str); 4] = [
+    ("meet", "reconnect"),
+    ("settle/{*path}", "resolve/{*path}"),
+    ("deeds/{node}", "audit/{node}"),
+    ("effects/{*path}", "apply-status/{*path}"),
+];
+
 /// Maximum number of path characters echoed in an error.
 const ECHOED_PATH_CHARS_MAX: usize = 200;
 
@@ -123,7 +132,12 @@ fn add_route(
         };
         answered.await.unwrap_or_else(|error| error_response(&error))
     };
-    router.route(&format!("{ROOT}{}", outline.path), on(filter, handler))
+    let route = on(filter, handler);
+    let router = match PATH_ALIASES.iter().find(|(path, _)| *path == outline.path) {
+        Some((_, alias)) => router.route(&format!("{ROOT}{alias}"), route.clone()),
+        None => router,
+    };
+    router.route(&format!("{ROOT}{}", outline.path), route)
 }
 
 async fn no_such_path(uri: Uri) -> Response {

@@ -1,4 +1,4 @@
-//! The table of all metrics. Scrapes are generated from it, and tests check the README and the
+//! The table of all metrics. Scrapes are generated from it, and tests check the guide and the
 //! dashboard and alerts in `deploy/` against it.
 //!
 //! Names and units follow the Prometheus conventions: base units, `_total` for counters, and Unix
@@ -207,9 +207,14 @@ pub const METRICS: &[Metric] = &[
         "Agent runs that wrote settings and still have an entry in the version vector.",
         |f| single_sample(f.status.settings.room.writers),
     ),
-    counter("peerage_settings_agreements_total", "Completed garbage-collection rounds.", |f| {
+    counter("peerage_settings_gc_rounds_total", "Completed garbage-collection rounds.", |f| {
         single_sample(f.status.settings.room.agreements)
     }),
+    counter(
+        "peerage_settings_agreements_total",
+        "An alias of peerage_settings_gc_rounds_total.",
+        |f| single_sample(f.status.settings.room.agreements),
+    ),
     gauge("peerage_journal_bytes", None, "Size of the journal on this node's disk.", |f| {
         single_sample(f.status.settings.room.journal_bytes)
     }),

@@ -42,8 +42,9 @@ async fn watch_with_fallback(
     helper: &HelperClient,
     reports: &mpsc::Sender<Report>,
 ) -> Option<()> {
-    let changed =
-        || helper.watched_paths().map(|file| fs::metadata(file).and_then(|it| it.modified()).ok());
+    let paths = helper.paths_to_watch();
+    let modified = |path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    let changed = || paths.iter().map(modified).collect::<Vec<_>>();
     let mut refusals = 0;
     loop {
         let (denied, files) = (engines::watch(site, reports).await?, changed());

@@ -235,7 +235,7 @@ const secret = location.hash.slice(1);
 if (linkInput && secret) {
   linkInput.value = secret;
   // Keep the secret across the redirect that follows a change of language or theme.
-  const preferencesForm = document.querySelector('form[action="/look"]');
+  const preferencesForm = document.querySelector('form[action="/preferences"]');
   if (preferencesForm) preferencesForm.action += location.hash;
   history.replaceState(null, '', location.pathname + location.search);
   linkInput.form.querySelector('button').focus();

@@ -63,7 +63,7 @@ pub(super) async fn panel(view: &View, question: &PermissionCheckQuery) -> Marku
                 }
                 @if let Some(verdict) = &verdict { (render_verdict(view, verdict)) }
                 @if let Some(id) = impersonable {
-                    form method="post" action="/eyes" {
+                    form method="post" action="/impersonate" {
                         input type="hidden" name="user" value=(id);
                         button.btn { ((words.as_user)(&user)) }
                     }

@@ -19,7 +19,7 @@ const PAGES: [(&str, &str); 36] = [
     ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
     ("settings", "/settings"),
     ("history", "/history/storages/nas1"),
-    ("effects", "/effects/storages/nas1"),
+    ("apply-status", "/apply-status/storages/nas1"),
     ("import", "/import"),
     ("earlier", "/earlier"),
     ("checks", "/checks"),
@@ -343,7 +343,7 @@ fn impersonation_is_read_only() {
     let browser = Browser::signed_in(&fleet[0]);
     browser.open("/permissions?user=ada&right=settings.modify&path=/settings/storages");
     browser.wait_for_text(".notice", "No.");
-    browser.click("form[action='/eyes'] button");
+    browser.click("form[action='/impersonate'] button");
     browser.wait_for_text(".banner", "as ada, in read-only mode");
     browser.open("/settings/storages/nas1");
     assert_eq!(browser.count("main form.panel button"), 0);

@@ -120,7 +120,7 @@ fn a_dns_hook_reaches_the_network_from_the_sandbox() {
 }
 
 fn write_allowlist(host: &Host, list: &str) {
-    fs::write(host.path("/etc/peerage/hands.toml"), list).expect("root can write it");
+    fs::write(host.path("/etc/peerage/helper.toml"), list).expect("root can write it");
 }
 
 /// Runs a shell command and returns its stdout and stderr, regardless of exit status.

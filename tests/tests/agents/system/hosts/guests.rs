@@ -142,7 +142,7 @@ fn unprivileged_agent_lists_libvirt_but_not_docker(host: &Host) {
     assert_eq!(docker["health"], "denied");
     host.cli(&["guests"])
         .assert_exit(0)
-        .assert_stderr(&["`list = [\"docker\"]` in [guests] of /etc/peerage/hands.toml"]);
+        .assert_stderr(&["`list = [\"docker\"]` in [guests] of /etc/peerage/helper.toml"]);
     host.cli(&["guest", "pause", "pve-1/libvirt:one"])
         .assert_exit(4)
         .assert_stderr(&["`power = [\"libvirt\"]`"]);

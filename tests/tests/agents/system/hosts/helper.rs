@@ -23,7 +23,7 @@ fn helper_writes_files_and_reloads_within_allowlist() {
     until("nothing is listed yet", LATER, why, |why| why.contains("allows no file /etc/app/conf"));
 
     let list = "[[folder]]\npath = '/etc/app'\n[command.reload-app]\nrun = ['systemctl', 'reload', 'app']\n";
-    fs::write(host.path("/etc/peerage/hands.toml"), list).expect("root can write it");
+    fs::write(host.path("/etc/peerage/helper.toml"), list).expect("root can write it");
     until("it is in force", LATER, why, |why| why.contains("\"why\":null"));
     assert_eq!(host.shell("stat -c '%U %a' /etc/app/conf; cat /etc/app/conf; ls /run/reloaded"), {
         let name = host.shell("hostname");
@@ -76,7 +76,7 @@ fn example_config_syncs_ssh_firewall_and_trust() {
     let (host, other) = (&site[0], &site[1]);
     other.shell("ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key");
     let key = other.shell("cut -d' ' -f2 /etc/ssh/ssh_host_ed25519_key.pub");
-    host.shell("sed -i 's/^#    //' /etc/peerage/hands.toml");
+    host.shell("sed -i 's/^#    //' /etc/peerage/helper.toml");
     host.shell("peerage settings set hosts domain=example.org known-hosts=true nftables=true");
 
     let output = |line: &str| host.run(&["sh", "-c", line]).stdout;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use peerage_tests::ProcessOutput;
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::{LATER, SOON, until};
+use peerage_tests::{ProcessOutput, binary};
 use serde_json::json;
 
 /// Package version to upgrade to.
@@ -42,6 +42,43 @@ fn rolling_upgrade_keeps_data_and_configuration() {
     let config = site[1].shell("cat /etc/peerage/peerage.toml");
     assert!(config.contains("peerage::mesh=debug"), "{config}");
     assert_eq!(site[1].unit_property("NeedDaemonReload"), "no");
+}
+
+#[test]
+fn upgrade_from_0_1_keeps_edited_configuration_files() {
+    let Some(kit) = HostKit::detect() else { return };
+    let site = Site::booted(&kit, 1);
+    let host = &site[0];
+    let folder = tempfile::tempdir().unwrap();
+    fs::copy(version_0_1_package(kit.package(), folder.path()), host.path("/srv/old.deb")).unwrap();
+    host.run(&["dpkg", "--install", "/srv/old.deb"]).assert_exit(0);
+    host.wait_ready();
+    host.shell("mkdir /etc/a /etc/b && peerage create north");
+    host.shell("printf '[[folder]]\\npath = \"/etc/a\"\\n' >>/etc/peerage/hands.toml");
+    host.shell("echo 'hands = \"/run/peerage-hands.sock\"' >>/etc/peerage/peerage.toml");
+    let write_template = |directory: &str, text: &str| {
+        host.shell(&format!(
+            "peerage settings set templates/{directory} text={text} file=/etc/{directory}/conf"
+        ));
+        let file = || fs::read_to_string(host.path(&format!("/etc/{directory}/conf"))).ok();
+        until("the helper writes the file", LATER, file, |file| file.as_deref() == Some(text));
+    };
+    write_template("a", "before");
+    let edited = || host.shell("cat /etc/peerage/hands.toml /etc/peerage/peerage.toml");
+    let before = edited();
+
+    // dpkg has no terminal here, so a question about a conffile would fail the upgrade.
+    host.install();
+    host.wait_ready();
+    assert_eq!(edited(), before);
+    write_template("a", "after");
+
+    host.shell("printf '[[folder]]\\npath = \"/etc/b\"\\n' >>/etc/peerage/helper.toml");
+    write_template("b", "both");
+    write_template("a", "both");
+
+    host.run(&["dpkg", "--purge", "peerage"]).assert_exit(0);
+    host.shell("! test -e /etc/peerage");
 }
 
 #[test]
@@ -92,19 +129,49 @@ fn rejoin(seed: &Host, host: &Host) {
 
 /// Repackages `package` with a higher version.
 fn newer_package(package: &Path, folder: &Path) -> PathBuf {
-    let (tree, newer) = (folder.join("tree"), folder.join("newer.deb"));
+    repackage(package, folder, NEWER, |_| {})
+}
+
+/// Repackages `package` with the binary and the file layout of version 0.1, in which `peerage.toml`
+/// and `hands.toml` are conffiles.
+fn version_0_1_package(package: &Path, folder: &Path) -> PathBuf {
+    repackage(package, folder, "0.1.0-1", |tree| {
+        let binary = binary::old().expect("PEERAGE_OLD_BIN is set, as by .ci/system-tests");
+        fs::copy(binary, tree.join("usr/bin/peerage")).unwrap();
+        fs::remove_dir_all(tree.join("usr/share/peerage")).unwrap();
+        fs::create_dir_all(tree.join("etc/peerage")).unwrap();
+        for name in ["peerage.toml", "hands.toml"] {
+            fs::write(tree.join("etc/peerage").join(name), "# Version 0.1\n").unwrap();
+        }
+        let conffiles = "/etc/peerage/peerage.toml\n/etc/peerage/hands.toml\n";
+        fs::write(tree.join("DEBIAN/conffiles"), conffiles).unwrap();
+        for (file, new, old) in [
+            ("usr/lib/systemd/system/peerage-hands.service", "peerage helper\n", "peerage hands\n"),
+            ("DEBIAN/postinst", "in peerage.toml helper.toml;", "in;"),
+        ] {
+            let text = fs::read_to_string(tree.join(file)).unwrap();
+            assert!(text.contains(new), "{file}");
+            fs::write(tree.join(file), text.replace(new, old)).unwrap();
+        }
+    })
+}
+
+/// Extracts `package` into `folder`, applies `edit` to the tree, and rebuilds it as `version`.
+fn repackage(package: &Path, folder: &Path, version: &str, edit: impl FnOnce(&Path)) -> PathBuf {
+    let (tree, rebuilt) = (folder.join("tree"), folder.join("rebuilt.deb"));
     ProcessOutput::run(Command::new("dpkg-deb").arg("--raw-extract").arg(package).arg(&tree), "")
         .assert_exit(0);
     let control = fs::read_to_string(tree.join("DEBIAN/control")).unwrap();
     let renumbered = control.lines().map(|line| match line.split_once(": ") {
-        Some(("Version", _)) => format!("Version: {NEWER}\n"),
+        Some(("Version", _)) => format!("Version: {version}\n"),
         _ => format!("{line}\n"),
     });
     fs::write(tree.join("DEBIAN/control"), renumbered.collect::<String>()).unwrap();
+    edit(&tree);
     ProcessOutput::run(
-        Command::new("dpkg-deb").args(["-Znone", "--build"]).arg(&tree).arg(&newer),
+        Command::new("dpkg-deb").args(["-Znone", "--build"]).arg(&tree).arg(&rebuilt),
         "",
     )
     .assert_exit(0);
-    newer
+    rebuilt
 }

@@ -114,7 +114,7 @@ fn site() -> Option<Site> {
     host.shell(
         "chmod +x /sbin/mount.nfs && ln /sbin/mount.nfs /sbin/mount.cifs && mkdir /srv/export",
     );
-    fs::write(host.path("/etc/peerage/hands.toml"), "[storage]\nfolders = ['/mnt']\n").unwrap();
+    fs::write(host.path("/etc/peerage/helper.toml"), "[storage]\nfolders = ['/mnt']\n").unwrap();
     Some(site)
 }
 

@@ -44,7 +44,7 @@ async fn tampered_files_are_replaced_and_not_kept() {
         &|| fs::write(host.path(key), "other"),
         &|| open(key),
         &|| open("web/current"),
-        &|| fs::remove_file(host.path(key)).and(symlink(host.path("hands.toml"), host.path(key))),
+        &|| fs::remove_file(host.path(key)).and(symlink(host.path("helper.toml"), host.path(key))),
         &|| fs::remove_dir_all(host.path("web/current").canonicalize()?),
         &|| fs::remove_file(host.path("web/current")),
     ];
