@@ -5,21 +5,31 @@
 //! else is re-exported from the crates in the subdirectories. The paths of this crate are the
 //! stable ones; those crates are internal and may change in any release.
 
+mod compat;
 pub mod daemon;
 pub mod demo;
 
-pub use peerage_base::{log_throttle, resolver};
-pub use peerage_cli as cli;
-pub use peerage_engines as engines;
-pub use peerage_guide as guide;
-pub use peerage_helper as helper;
-pub use peerage_host as host;
-pub use peerage_mesh as mesh;
-pub use peerage_node::{admission, backup, feed, membership, node, notices, peer_auth, replica};
-pub use peerage_server::{api, http, monitoring};
-pub use peerage_services::{access, acme, apply, certs, challenges, egress, guests};
-pub use peerage_store as store;
-pub use peerage_web as web;
+pub use compat::*;
+
+/// The public modules under their current names. `compat` re-exports them with the released names
+/// added.
+#[allow(unreachable_pub, reason = "`compat` shadows some of them")]
+mod modules {
+    pub use peerage_base::{log_throttle, resolver};
+    pub use peerage_cli as cli;
+    pub use peerage_engines as engines;
+    pub use peerage_guide as guide;
+    pub use peerage_helper as helper;
+    pub use peerage_host as host;
+    pub use peerage_mesh as mesh;
+    pub use peerage_node::{
+        admission, backup, feed, membership, node, notices, peer_auth, replica,
+    };
+    pub use peerage_server::{api, http, monitoring};
+    pub use peerage_services::{access, acme, apply, certs, challenges, egress, guests};
+    pub use peerage_store as store;
+    pub use peerage_web as web;
+}
 
 #[cfg(test)]
 mod tests;

@@ -9,16 +9,25 @@
 //! This crate re-exports the crates in the folders below it. Its paths are the stable ones; those
 //! crates are internal and may change in any release.
 
-pub use peerage_api::{self as api, operations};
-pub use peerage_cluster::{
-    admission, black_hole, invitation, leave_check, mesh, preauth, roster, secrets, wire,
-};
-pub use peerage_crdt as replica;
-pub use peerage_model::{
-    access, approval, certs, guests, helper, metrics, node_meta, notify, settings,
-};
-pub use peerage_swim::{isolation, liveness, overlay};
-pub use peerage_types::{
-    address, backoff, codec, hash, id, identity, links, log_throttle, notice, sealing, size, skew,
-    text, time, token_bucket, values, web_request,
-};
+mod compat;
+
+pub use compat::*;
+
+/// The public modules under their current names. `compat` re-exports them with the released names
+/// added.
+#[allow(unreachable_pub, reason = "`compat` shadows some of them")]
+mod modules {
+    pub use peerage_api::{self as api, operations};
+    pub use peerage_cluster::{
+        admission, black_hole, invitation, leave_check, mesh, preauth, roster, secrets, wire,
+    };
+    pub use peerage_crdt as replica;
+    pub use peerage_model::{
+        access, approval, certs, guests, helper, metrics, node_meta, notify, settings,
+    };
+    pub use peerage_swim::{isolation, liveness, overlay};
+    pub use peerage_types::{
+        address, backoff, codec, hash, id, identity, links, log_throttle, notice, sealing, size,
+        skew, text, time, token_bucket, values, web_request,
+    };
+}

@@ -1,6 +1,7 @@
 //! Utilities for the agent's other crates: a caching DNS resolver, an HTTP client connection and
 //! log throttling.
 
+mod compat;
 pub mod http;
 pub mod log_throttle;
 pub mod resolver;

@@ -18,7 +18,7 @@ pub struct CreateArgs {
 
 pub(super) async fn create(args: CreateArgs, client: &Client, console: &mut Console) -> CliResult {
     let request = CreateDataCenter { name: args.name, private: args.private };
-    let created = console.with_progress("founding", client.call(&request)).await?;
+    let created = console.with_progress("creating", client.call(&request)).await?;
     if console.wants_json() {
         return console.json(&created);
     }

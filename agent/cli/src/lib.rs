@@ -9,6 +9,7 @@ mod api_token;
 mod backup;
 mod certs;
 mod client;
+mod compat;
 mod completion;
 pub mod config;
 mod connect_error;

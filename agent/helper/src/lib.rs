@@ -11,6 +11,7 @@ mod allowlist;
 mod allowlist_file;
 mod bundle;
 mod client;
+mod compat;
 mod deploy;
 mod dns;
 mod exec;

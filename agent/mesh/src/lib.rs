@@ -12,6 +12,7 @@
 //! holds the candidate paths to a node; `peer` is one connection; `pool` owns all connections and
 //! executes the decisions of [`peerage_cluster::mesh`].
 
+mod compat;
 mod manual_dial;
 mod paths;
 mod peer;

@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod backup;
+mod compat;
 pub mod feed;
 pub mod membership;
 pub mod node;

@@ -2,5 +2,6 @@
 //! health and metrics endpoints ([`monitoring`]).
 
 pub mod api;
+mod compat;
 pub mod http;
 pub mod monitoring;

@@ -7,5 +7,6 @@ pub mod apply;
 mod approval;
 pub mod certs;
 pub mod challenges;
+mod compat;
 pub mod egress;
 pub mod guests;

@@ -53,6 +53,8 @@ use crate::web;
 pub use assembly::{AssembledAgent, HostEnv, assemble};
 pub use offline::{become_owner, become_owner_with, reset_identity, restore_identity};
 
+pub use crate::compat::daemon::*;
+
 /// The backup reader for the CLI.
 pub const BACKUPS: Backups = Backups { look: inspect_backup, ask: query_backup };
 

@@ -88,7 +88,7 @@ async fn invalid_merge_keeps_the_last_valid_state_in_effect() {
     assert_eq!(shown["in_force"], json!({"path": "/x", "type": "dir"}));
     let output = agent.run("settings get storage/x1").await;
     assert!(output.err.contains("the last valid state"), "{output:?}");
-    agent.run_ok("settings settle storage/x1 type --take dir").await;
+    agent.run_ok("settings resolve storage/x1 type --take dir").await;
     let shown = agent.run("settings get storage/x1 --json").await.json();
     assert!(shown.get("faults").is_none() && shown.get("in_force").is_none(), "{shown}");
 }

@@ -252,7 +252,7 @@ async fn conflict_is_resolved_by_side_stamp_or_value() {
         first.inject_conflict(&second, "storages/nas1", "size", json!(2)).await;
         let conflicts = first.run("settings conflicts --json").await.json();
         assert_eq!(conflicts.as_array().unwrap().len(), 1, "{conflicts}");
-        first.run_ok(&format!("settings settle storages/nas1 size {take}")).await;
+        first.run_ok(&format!("settings resolve storages/nas1 size {take}")).await;
         assert_eq!(
             first.run("settings get storages/nas1 size --json").await.json(),
             holds,
@@ -261,14 +261,14 @@ async fn conflict_is_resolved_by_side_stamp_or_value() {
         assert_eq!(first.run("settings conflicts --json").await.json(), json!([]), "{take}");
         first.run_ok("settings unset storages/nas1").await;
     }
-    let output = first.run("settings settle storages/nas1 size --take mine").await;
+    let output = first.run("settings resolve storages/nas1 size --take mine").await;
     assert_eq!(output.exit, Exit::NotFound, "{output:?}");
 
     first.run_ok("settings set storages/nas1 size=1").await;
     first.inject_conflict(&second, "storages/nas1", "size", json!(2)).await;
     let conflict = first.run("settings conflicts --json").await.json()[0].clone();
     let stamp = conflict["losers"][0]["stamp"].as_str().unwrap();
-    first.run_ok(&format!("settings settle storages/nas1 size --stamp {stamp}")).await;
+    first.run_ok(&format!("settings resolve storages/nas1 size --stamp {stamp}")).await;
     let holds = first.run("settings get storages/nas1 size --json").await.json();
     assert_eq!(holds, conflict["losers"][0]["value"]);
 }

@@ -13,6 +13,7 @@
 
 mod archive;
 mod backup;
+mod compat;
 mod data_dir;
 mod error;
 mod files;

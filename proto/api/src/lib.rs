@@ -20,6 +20,7 @@ pub mod audit;
 pub mod backup;
 pub mod certs;
 pub mod commit_confirm;
+mod compat;
 pub mod description;
 pub mod error;
 pub mod events;

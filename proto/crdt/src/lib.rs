@@ -17,6 +17,7 @@ mod commit;
 mod commit_confirm;
 #[cfg(test)]
 mod commit_tests;
+mod compat;
 mod content_diff;
 pub mod document;
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 pub mod access;
 pub mod approval;
 pub mod certs;
+mod compat;
 pub mod guests;
 pub mod helper;
 pub mod metrics;

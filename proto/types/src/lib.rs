@@ -4,6 +4,7 @@
 pub mod address;
 pub mod backoff;
 pub mod codec;
+mod compat;
 pub mod hash;
 pub mod id;
 pub mod identity;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
-use peerage_fuzz::{now, piece, pieces, replica, write_seed_corpus, write};
+use peerage_fuzz::{now, piece, pieces, replica, write, write_seed_corpus};
 use peerage_proto::replica::{AuditScope, Edit, Replica, SignedChange};
 use peerage_proto::roster::Roster;
 use serde_json::json;

@@ -14,7 +14,9 @@ use peerage_proto::certs::challenge::{ChallengeRequest, Reply};
 use peerage_proto::guests;
 use peerage_proto::notify::Dispatch;
 use peerage_proto::replica::sync::{PushFrame, SyncFrame, verify_changes};
-use peerage_proto::wire::{HelloResponse, ClockReading, RelayMessage, DuplicateIdentityProof, Hello};
+use peerage_proto::wire::{
+    ClockReading, DuplicateIdentityProof, Hello, HelloResponse, RelayMessage,
+};
 
 macro_rules! reads_back {
     ($frame:ty, $bytes:expr) => {
@@ -46,7 +48,9 @@ fuzz_target!(|data: &[u8]| {
         11 => drop(Reply::decode(bytes)),
         12 => reads_back!(guests::GuestRpcRequest, bytes),
         13 => match guests::GuestRpcResponse::decode(bytes) {
-            Ok(guests::GuestRpcResponse::Seen { update: guests::Update::Whole(inventory), .. }) => {
+            Ok(guests::GuestRpcResponse::Seen {
+                update: guests::Update::Whole(inventory), ..
+            }) => {
                 let inventory = inventory.bounded();
                 assert_eq!(inventory.clone().bounded(), inventory);
             }

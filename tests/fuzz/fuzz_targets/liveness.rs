@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{now, pieces, write_seed_corpus};
 use peerage_proto::id::NodeId;
 use peerage_proto::liveness::{Liveness, Outputs};
-use peerage_proto::overlay::KEPT_MAX;
+use peerage_proto::overlay::ACTIVE_VIEW_MAX;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -19,16 +19,16 @@ fn node(n: u8) -> NodeId {
 }
 
 fn core(n: u8) -> (Liveness, Outputs) {
-    let mut core = Liveness::new(node(n), 1, KEPT_MAX, StdRng::seed_from_u64(n.into()));
+    let mut core = Liveness::new(node(n), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(n.into()));
     let others = (0..MEMBERS).map(node).filter(|other| *other != node(n)).collect();
-    let outputs = core.members(now(0), others);
+    let outputs = core.set_members(now(0), others);
     (core, outputs)
 }
 
 /// Returns the datagrams that a member sends in its first seconds.
 fn sample() -> Vec<u8> {
     let (mut core, outputs) = core(1);
-    let later = (1..20).flat_map(|at| core.expired(now(at * 500)).send);
+    let later = (1..20).flat_map(|at| core.on_timeout(now(at * 500)).send);
     let sent = outputs.send.into_iter().chain(later);
     sent.flat_map(|(_, datagram)| {
         let mut piece = vec![1];
@@ -46,9 +46,9 @@ fuzz_target!(
         for (at, piece) in pieces(data).enumerate() {
             let Some((from, datagram)) = piece.split_first() else { continue };
             let now = now(at as u64 * 300);
-            let _ = core.heard(now, node(*from), datagram);
-            let _ = core.expired(now);
+            let _ = core.on_datagram(now, node(*from), datagram);
+            let _ = core.on_timeout(now);
         }
-        assert_eq!(core.standings().count(), usize::from(MEMBERS) - 1);
+        assert_eq!(core.statuses().count(), usize::from(MEMBERS) - 1);
     }
 );

@@ -14,15 +14,15 @@ fn key(n: u8) -> Keypair {
 /// Returns the node metadata table of one of two members.
 fn book(n: u8) -> NodeMetaTable {
     let mut book = NodeMetaTable::new(key(n), DATACENTER, 1, &NodeMeta::default());
-    book.keep(&[key(1 - n).node_id()].into());
+    book.set_members(&[key(1 - n).node_id()].into());
     book
 }
 
 /// Returns a request and a response from the other member.
 fn sample() -> Vec<u8> {
-    let heard = book(1).hear(now(0).mono, key(0).node_id(), &book(0).ask());
+    let heard = book(1).handle_message(now(0).mono, key(0).node_id(), &book(0).digest_message());
     let answer = heard.ok().and_then(|heard| heard.answer).expect("a question is answered");
-    [piece(&book(1).ask()), piece(&answer)].concat()
+    [piece(&book(1).digest_message()), piece(&answer)].concat()
 }
 
 fuzz_target!(
@@ -30,7 +30,7 @@ fuzz_target!(
     |data: &[u8]| {
         let (mut book, from) = (book(0), key(1).node_id());
         for (at, message) in pieces(data).enumerate() {
-            let heard = book.hear(now(at as u64 * 300).mono, from, message);
+            let heard = book.handle_message(now(at as u64 * 300).mono, from, message);
             let answer = heard.ok().and_then(|heard| heard.answer).unwrap_or_default();
             assert!(answer.len() <= MESSAGE_MAX && book.entries() <= 2);
         }

@@ -10,7 +10,7 @@ use peerage_proto::values;
 /// Parses a request for one operation. If it parses, its accessors must not panic and it must
 /// round-trip.
 fn read<O: Operation>(json: &str) {
-    let Ok(operation) = values::sent::<O>(json) else { return };
+    let Ok(operation) = values::parse_json_strict::<O>(json) else { return };
     let _ = operation.right().to_string();
     let _ = operation.parts();
     let _ = operation.patience();

@@ -27,10 +27,10 @@ texts! {
         and_below: "and below", "及其下";
         until: "Expires", "期限";
         no_end: "never", "無期限";
-        ended: "ended", "已結束";
+        ended: "expired", "已過期";
         because: "Comment", "原因";
         granted_by(&str): |who| format!("granted by {who}"), |who| format!("由 {who} 授予");
-        forbidden: "forbidden", "禁止";
+        forbidden: "denied", "禁止";
         end_it: "Remove", "終止";
         end_ask: "Remove…", "終止…";
         apart:
@@ -138,7 +138,7 @@ texts! {
 
         roles: "Roles", "角色";
         rights: "Privileges", "權限";
-        own: "own", "自訂";
+        own: "custom", "自訂";
         built_in: "built in", "內建";
         add_role: "Create a role", "建立角色";
         remove_role_means:

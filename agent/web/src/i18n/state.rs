@@ -3,9 +3,9 @@
 texts! {
     /// Messages for member states and replication status.
     State {
-        alive: "alive", "線上";
+        alive: "online", "線上";
         suspect: "suspect", "待確認";
-        down: "down", "離線";
+        down: "offline", "離線";
         left: "left", "已離開";
         removed: "removed", "已移除";
         itself: "this node", "本節點";

@@ -1,0 +1,87 @@
+//! The released names of methods that have been renamed. See `docs/compatibility.md`.
+
+use peerage_api::guests::Branch;
+use peerage_api::{Item, Operation};
+use peerage_model::access::Caller;
+use tokio::sync::watch::Receiver;
+
+use crate::api::{
+    Agent, ApiResult, ChangeWatcher, Lazy, List, MetricsSnapshot, Reply, ReplyShape, Serve, Target,
+    VisibilityFilter,
+};
+use crate::http::Socket;
+
+#[doc(hidden)]
+impl Agent {
+    #[deprecated = "renamed to `serve_authorized`"]
+    pub async fn admitted<O>(&self, caller: &Caller, request: O) -> ApiResult<Reply<O>>
+    where
+        O: Operation<Answer: ReplyShape>,
+        Self: Serve<O>,
+    {
+        self.serve_authorized::<O>(caller, request).await
+    }
+
+    #[deprecated = "renamed to `revision`"]
+    pub fn edition(&self) -> String {
+        self.revision()
+    }
+
+    #[deprecated = "renamed to `metrics`"]
+    pub async fn figures(&self) -> ApiResult<MetricsSnapshot> {
+        self.metrics().await
+    }
+
+    #[deprecated = "renamed to `resolve_target`"]
+    pub fn named(&self, node: &str) -> ApiResult<Target> {
+        self.resolve_target(node)
+    }
+
+    #[deprecated = "renamed to `watch_changes`"]
+    pub fn news(&self) -> ChangeWatcher {
+        self.watch_changes()
+    }
+
+    #[deprecated = "renamed to `cached_tree`"]
+    pub fn tree_now(&self, caller: &Caller, target: &peerage_api::target::Target) -> Vec<Branch> {
+        self.cached_tree(caller, target)
+    }
+}
+
+#[doc(hidden)]
+impl<T> Lazy<T> {
+    #[deprecated = "renamed to `ready`"]
+    pub fn made(value: T) -> Self
+    where
+        T: Send + 'static,
+    {
+        Self::ready(value)
+    }
+}
+
+#[doc(hidden)]
+impl<T> List<T> {
+    #[deprecated = "renamed to `from_vec`"]
+    pub fn made(items: Vec<T>) -> Self
+    where
+        T: Send + 'static,
+    {
+        Self::from_vec(items)
+    }
+}
+
+#[doc(hidden)]
+impl VisibilityFilter {
+    #[deprecated = "renamed to `is_visible`"]
+    pub fn shows(&self, item: &impl Item) -> bool {
+        self.is_visible(item)
+    }
+}
+
+#[doc(hidden)]
+impl Socket {
+    #[deprecated = "renamed to `watch_fd_exhaustion`"]
+    pub fn refused(&self) -> Receiver<bool> {
+        self.watch_fd_exhaustion()
+    }
+}
