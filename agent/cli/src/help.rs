@@ -75,7 +75,10 @@ mod tests {
         for (name, alias) in [
             ("peerage helper --listen x", "peerage hands --listen x"),
             ("peerage reconnect TOKEN", "peerage meet TOKEN"),
-            ("peerage settings resolve a/b c=1", "peerage settings settle a/b c=1"),
+            (
+                "peerage settings resolve a/b c --take mine",
+                "peerage settings settle a/b c --take mine",
+            ),
         ] {
             assert_eq!(parse(name), parse(alias));
         }

@@ -63,10 +63,10 @@ async fn every_documented_route_responds() {
 async fn released_routes_and_their_aliases_respond_alike() {
     let agent = Agent::start().await;
     agent.run_ok("create lab").await;
-    agent.run_ok("settings set hooks/a run=b").await;
+    agent.run_ok("settings set hooks/web run=reload").await;
     for (released, alias) in [
         ("POST /api/v1/meet", "POST /api/v1/reconnect"),
-        ("POST /api/v1/settle/hooks/a", "POST /api/v1/resolve/hooks/a"),
+        ("POST /api/v1/settle/hooks/web", "POST /api/v1/resolve/hooks/web"),
         ("GET /api/v1/deeds/pve-9", "GET /api/v1/audit/pve-9"),
         ("GET /api/v1/effects/hooks/none", "GET /api/v1/apply-status/hooks/none"),
     ] {
@@ -78,7 +78,7 @@ async fn released_routes_and_their_aliases_respond_alike() {
         ["content-type: application/x-www-form-urlencoded", &agent.sign_in_as_root().await];
     for (released, alias, status) in [
         ("GET /nodes/pve-1/deeds", "GET /nodes/pve-1/audit", 200),
-        ("GET /effects/hooks/a", "GET /apply-status/hooks/a", 200),
+        ("GET /effects/hooks/web", "GET /apply-status/hooks/web", 200),
         ("GET /eyes", "GET /impersonate", 303),
         ("POST /look", "POST /preferences", 303),
     ] {

@@ -149,7 +149,7 @@ fn a_member_does_not_join_again() {
     // Join Information of the node's own cluster only reconnects, and admits no node.
     join(&fleet[1], &fleet[0].invite(json!({})))
         .assert_exit(0)
-        .assert_stderr(&["already", "met pve-1"]);
+        .assert_stderr(&["already", "reconnected to pve-1"]);
 
     assert_eq!(members(&fleet[1]), before[1]["members"]);
     assert_eq!(other.members().len(), 1);

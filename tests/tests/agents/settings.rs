@@ -76,10 +76,8 @@ fn edit_command_preserves_concurrent_writes() {
     fs::remove_file(kept).expect("it can be removed");
     let also = format!("sh -c '{other} comment=theirs && sed -i s/new/mine/ $0'");
     let refused = edit(&also).assert_exit(4);
-    refused.assert_stderr(&[
-        "the same fields were changed concurrently",
-        "comment is \"theirs\" by now",
-    ]);
+    refused
+        .assert_stderr(&["the same fields were changed concurrently", "comment is now \"theirs\""]);
     let kept =
         refused.stderr.split("what you wrote is in ").nth(1).expect("a file is named").trim();
     fs::remove_file(kept).expect("it can be removed");

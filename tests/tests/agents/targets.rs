@@ -87,7 +87,7 @@ fn non_sender_events_are_forwarded_without_duplicates() {
     hook.wait_for(&["hooks/h1 failed", r#""severity":"warning""#, r#""witness":"pve-2""#]);
     // A second failure must emit an event even while the first one persists.
     fleet[0].set("hooks/h2", json!({"run": "none", "paths": ["hooks"], "nodes": ["pve-2"]}));
-    hook.wait_for(&["programs: hooks/h2 failed"]);
+    hook.wait_for(&["not applied: hooks/h2 failed"]);
 
     fleet[1].kill();
     fleet[0].set("app/x", json!({"n": 1}));

@@ -3,6 +3,8 @@
 //! The target of a log event is its module path in the internal crate that emits it, such as
 //! `peerage_mesh::pool`.
 
+use super::compat::RENAMED_MODULES;
+
 /// Each module that `peerage` re-exports, and its path in the internal crate.
 const ALIASES: &[(&str, &str)] = &[
     ("peerage::access", "peerage_services::access"),
@@ -14,21 +16,21 @@ const ALIASES: &[(&str, &str)] = &[
     ("peerage::certs", "peerage_services::certs"),
     ("peerage::challenges", "peerage_services::challenges"),
     ("peerage::cli", "peerage_cli"),
-    ("peerage::door", "peerage_node::door"),
+    ("peerage::egress", "peerage_services::egress"),
     ("peerage::engines", "peerage_engines"),
     ("peerage::feed", "peerage_node::feed"),
     ("peerage::guests", "peerage_services::guests"),
     ("peerage::guide", "peerage_guide"),
-    ("peerage::hands", "peerage_helper"),
+    ("peerage::helper", "peerage_helper"),
     ("peerage::host", "peerage_host"),
     ("peerage::http", "peerage_server::http"),
+    ("peerage::log_throttle", "peerage_base::log_throttle"),
     ("peerage::membership", "peerage_node::membership"),
     ("peerage::mesh", "peerage_mesh"),
     ("peerage::monitoring", "peerage_server::monitoring"),
     ("peerage::node", "peerage_node::node"),
     ("peerage::notices", "peerage_node::notices"),
-    ("peerage::outside", "peerage_services::outside"),
-    ("peerage::repeats", "peerage_base::repeats"),
+    ("peerage::peer_auth", "peerage_node::peer_auth"),
     ("peerage::replica", "peerage_node::replica"),
     ("peerage::resolver", "peerage_base::resolver"),
     ("peerage::store", "peerage_store"),
@@ -43,7 +45,7 @@ pub(super) fn expand(filter: &str) -> String {
     public.sort_by_key(|(path, _)| path.len());
     let mut expanded = filter.to_owned();
     for (path, level) in public {
-        for (alias, internal) in ALIASES {
+        for (alias, internal) in ALIASES.iter().chain(RENAMED_MODULES) {
             // A target matches by prefix, so it may end inside a module's name.
             if let Some(below) = path.strip_prefix(alias).or(alias.starts_with(path).then_some(""))
             {

@@ -338,7 +338,7 @@ mod tests {
             .await;
         let refused = refused.unwrap_err();
         assert_eq!((refused.code, began.elapsed()), (ErrorCode::Busy, WAIT_MAX));
-        assert!(refused.message.starts_with("15."), "{refused}");
+        assert!(refused.message.contains("use 15."), "{refused}");
         assert!(budget.try_reserve(LimiterKey::User(0), 16 << 20).is_ok(), "root has its own");
         assert!(
             budget.try_reserve(LimiterKey::User(1001), 8 << 20).is_ok(),

@@ -568,7 +568,7 @@ fn grant_path_must_match_a_resource_type() {
     for path in ["/access/user/alice", "/access/groups", "/node/pve-1", "/nodes/pve-1/x", "dns"] {
         assert!(error(path).contains("no path to grant on"), "{path}");
     }
-    assert!(error("/settings/a b").contains("holds ' '"), "{}", error("/settings/a b"));
+    assert!(error("/settings/a b").contains("contains ' '"), "{}", error("/settings/a b"));
 }
 
 #[test]
