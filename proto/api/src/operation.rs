@@ -53,7 +53,7 @@ pub trait InTable {}
 /// The doc comments of the type and its fields are published in the [OpenAPI
 /// document](super::openapi), with the first sentence as the summary.
 pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send + 'static {
-    /// The kind and type of the response: [`Whole`], [`Large`], [`Listed`], [`Streamed`] or
+    /// The kind and type of the response: [`JsonResponse`], [`Large`], [`Listed`], [`Streamed`] or
     /// [`Raw`].
     type Answer: Shape;
     /// The HTTP method.
@@ -120,7 +120,7 @@ pub trait Shape: 'static {
 /// The kinds of response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// [`Whole`].
+    /// [`JsonResponse`].
     Whole,
     /// [`Large`].
     Large,
@@ -145,7 +145,8 @@ pub struct Large<T>(PhantomData<T>);
 pub struct Listed<T>(PhantomData<T>);
 
 /// A stream of server-sent events, unbounded unless the request sets a limit. Each event carries a
-/// [`Told`](super::events::Told) and a cursor, which a client passes as `Last-Event-ID` to resume.
+/// [`StreamEntry`](super::events::StreamEntry) and a cursor, which a client passes as
+/// `Last-Event-ID` to resume.
 #[derive(Debug)]
 pub struct Streamed<T>(PhantomData<T>);
 

@@ -372,7 +372,7 @@ pub enum StreamKind {
     Digest,
     /// Unidirectional: ordered frames of changes and receipts, for the lifetime of the connection.
     Push,
-    /// Unidirectional: one relay message, a [`Detour`].
+    /// Unidirectional: one [`RelayMessage`].
     Detour,
     /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
     /// stops the stream, which shows the sender that it arrived.
@@ -385,14 +385,14 @@ pub enum StreamKind {
     InviteUses,
     /// Bidirectional: an exchange of clock readings. A response also shows that the peer is alive.
     Clock,
-    /// Bidirectional: a request in a GC round. See [`peerage_crdt::floor`].
+    /// Bidirectional: a request in a GC round. See [`peerage_crdt::gc_watermark`].
     Cut,
     /// Bidirectional: a forwarded API call. A frame that identifies the caller
     /// (`peerage_model::access::CallHead`), an empty frame when the peer accepts it, then HTTP/1.1.
     Call,
-    /// Bidirectional: a `peerage_model::certs::challenge::Question` about ACME challenges.
+    /// Bidirectional: a `peerage_model::certs::challenge::ChallengeRequest` about ACME challenges.
     Challenge,
-    /// Bidirectional: a `peerage_model::guests::Question` about guests.
+    /// Bidirectional: a `peerage_model::guests::GuestRpcRequest` about guests.
     Guests,
 }
 

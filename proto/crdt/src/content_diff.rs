@@ -18,8 +18,9 @@ impl Replica {
         self.fingerprint
     }
 
-    /// Like [`contents`](Self::contents), but salted and computed for each of the [`DIFF_BUCKETS`]
-    /// buckets. The result is not cached; 10,000 changes take about a millisecond.
+    /// Like [`content_fingerprint`](Self::content_fingerprint), but salted and computed for each of
+    /// the [`DIFF_BUCKETS`] buckets. The result is not cached; 10,000 changes take about a
+    /// millisecond.
     ///
     /// For a node that equivocated, superseded changes are included too, because its two changes
     /// with the same dot may supersede different values.

@@ -1,5 +1,5 @@
 //! Garbage-collection rounds: how a replica proposes, acknowledges and applies them. See
-//! [`super::floor`] for the protocol.
+//! [`super::gc_watermark`] for the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -65,7 +65,7 @@ impl Replica {
         &self.stored_watermark
     }
 
-    /// Like [`stored_floor`](Self::stored_floor), but returns a shared handle.
+    /// Like [`stored_gc_watermark`](Self::stored_gc_watermark), but returns a shared handle.
     pub fn shared_gc_watermark(&self) -> Arc<GcWatermark> {
         self.stored_watermark.clone()
     }

@@ -4,9 +4,10 @@
 //! Without it a replica grows forever: each agent start adds a writer to the version vector, each
 //! write references the whole history of its fields, and tombstones must be kept. So the members
 //! periodically agree on a causally stable cut (Baquero, Almeida and Shoker, "Making
-//! Operation-Based CRDTs Operation-Based", 2014, without its clocks). One member sends a [`Cut`],
-//! and each member that has all of it on disk signs an acknowledgement ([`Replica::ack_gc`]). Once
-//! all have signed, each applies the round to its [`GcWatermark`] ([`Replica::apply_gc`]):
+//! Operation-Based CRDTs Operation-Based", 2014, without its clocks). One member sends a
+//! [`GcProposal`], and each member that has all of it on disk signs an acknowledgement
+//! ([`Replica::ack_gc`]). Once all have signed, each applies the round to its [`GcWatermark`]
+//! ([`Replica::apply_gc`]):
 //!
 //! - An inactive writer is *closed*: apart from its changes, only an 8-byte hash of it remains.
 //! - Writes stop referencing what a change below the watermark has superseded (`Document::trim_causal_context`).
@@ -22,9 +23,9 @@
 //! yet. It then *resyncs* ([`Replica::resync_from`]): it atomically adopts a member's full snapshot,
 //! and adds the changes that only it has.
 //!
-//! [`Replica::ack_gc`]: super::Replica::agree
-//! [`Replica::apply_gc`]: super::Replica::add
-//! [`Replica::resync_from`]: super::Replica::returned
+//! [`Replica::ack_gc`]: super::Replica::ack_gc
+//! [`Replica::apply_gc`]: super::Replica::apply_gc
+//! [`Replica::resync_from`]: super::Replica::resync_from
 
 use std::collections::BTreeSet;
 

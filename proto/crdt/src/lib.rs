@@ -781,8 +781,9 @@ impl Replica {
         }
     }
 
-    /// Replaces a logged change with its abridged copy. As with [`forget`](Self::forget), peers get
-    /// the full change until the superseding change is durable.
+    /// Replaces a logged change with its abridged copy. As with
+    /// [`remove_from_log`](Self::remove_from_log), peers get the full change until the superseding
+    /// change is durable.
     fn replace(&mut self, copy: &SignedChange) {
         let Dot { writer, seq } = &copy.dot;
         let logged = self.log.get_mut(writer).and_then(|log| log.get_mut(seq));

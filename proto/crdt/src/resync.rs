@@ -1,9 +1,10 @@
 //! Resync: a node adopts a member's full snapshot, and adds the changes that only it has.
 //!
-//! A node resyncs if it lacks changes below the GC watermark ([`super::floor`]), because its disk
-//! was rolled back or damaged, or because it was admitted by a member that did not have them yet.
-//! Merging change by change would resurrect garbage-collected data, which newer changes no longer
-//! reference. So the node loads the member's changes and its own together, as if from one disk.
+//! A node resyncs if it lacks changes below the GC watermark ([`super::gc_watermark`]), because its
+//! disk was rolled back or damaged, or because it was admitted by a member that did not have them
+//! yet. Merging change by change would resurrect garbage-collected data, which newer changes no
+//! longer reference. So the node loads the member's changes and its own together, as if from one
+//! disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -74,7 +75,7 @@ impl Replica {
     }
 
     /// Builds the replica that results from adopting a member's snapshot, which must be
-    /// [complete](Holdings::is_whole). All local changes must be durable.
+    /// [complete](ReplicaSnapshot::is_complete). All local changes must be durable.
     #[must_use]
     pub fn resync_from(&self, theirs: ReplicaSnapshot, now: Now) -> Resync {
         debug_assert!(self.undurable.is_empty(), "a resync requires all changes to be durable");

@@ -6,15 +6,15 @@
 //! ([`SyncFrame::Done`]). Finally it sends its durable vector after merging the peer's changes
 //! ([`SyncFrame::Kept`]).
 //!
-//! If the GC watermarks differ ([`super::floor`]), each side first sends its recent GC rounds
-//! ([`SyncFrame::Cuts`]) and applies the peer's as far as it can. If they still differ, the side
-//! with the lower [`GcVersion`] *resyncs*: it receives the peer's full snapshot, including the
+//! If the GC watermarks differ ([`super::gc_watermark`]), each side first sends its recent GC
+//! rounds ([`SyncFrame::Cuts`]) and applies the peer's as far as it can. If they still differ, the
+//! side with the lower [`GcVersion`] *resyncs*: it receives the peer's full snapshot, including the
 //! watermark ([`SyncFrame::Floor`]), and sends nothing. Its own extra changes are sent in the next
 //! session.
 //!
-//! If the vectors are equal but the contents differ ([`Have::should_compare_buckets`]), a member withheld
-//! changes or a writer equivocated. Each side then sends a fingerprint for each bucket of documents
-//! ([`SyncFrame::Parts`]), followed by all changes in the buckets that differ.
+//! If the vectors are equal but the contents differ ([`SyncSummary::should_compare_buckets`]), a
+//! member withheld changes or a writer equivocated. Each side then sends a fingerprint for each
+//! bucket of documents ([`SyncFrame::Parts`]), followed by all changes in the buckets that differ.
 //!
 //! Pushes are not acknowledged unless their writer waits for receipts; sessions recover lost pushes
 //! (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", 1987: direct mail and
@@ -74,7 +74,7 @@ pub enum SyncFrame {
     Cuts(Vec<GcCertificate>),
     /// A fingerprint of each bucket of documents ([`Replica::bucket_fingerprints`]).
     ///
-    /// [`Replica::bucket_fingerprints`]: super::Replica::parts
+    /// [`Replica::bucket_fingerprints`]: super::Replica::bucket_fingerprints
     #[serde(rename = "parts")]
     Parts(Vec<u64>),
     /// Changes that the receiver lacks.
@@ -179,9 +179,10 @@ pub struct SyncSummary {
     /// The version of the GC watermark.
     #[serde(rename = "f")]
     pub floor: GcVersion,
-    /// A fingerprint of all changes that are not fully superseded ([`Replica::fingerprint`]).
+    /// A fingerprint of all changes that are not fully superseded
+    /// ([`Replica::content_fingerprint`]).
     ///
-    /// [`Replica::fingerprint`]: super::Replica::contents
+    /// [`Replica::content_fingerprint`]: super::Replica::content_fingerprint
     #[serde(rename = "c")]
     pub contents: u64,
     /// A random value for this session.
@@ -194,13 +195,13 @@ impl SyncSummary {
     ///
     /// They do if the vectors are equal but the contents differ, and otherwise in about one session
     /// out of eight. So a member cannot prevent the comparison by writing constantly, or by
-    /// equivocating with changes whose [`Have::contents`] collide.
+    /// equivocating with changes whose [`SyncSummary::contents`] collide.
     pub fn should_compare_buckets(&self, other: &Self) -> bool {
         let (is_same, differs) = (self.vector == other.vector, self.contents != other.contents);
         is_same && differs || self.salt_with(other).is_multiple_of(8)
     }
 
-    /// Returns whether this side lacks [many](MANY) changes that `other` has seen.
+    /// Returns whether this side lacks [many](FAR_BEHIND_CHANGES) changes that `other` has seen.
     pub fn is_far_behind(&self, other: &Self) -> bool {
         self.missing_count(other) >= FAR_BEHIND_CHANGES
     }
@@ -225,7 +226,7 @@ impl SyncSummary {
     /// Returns the salt for this session's bucket fingerprints ([`Replica::bucket_fingerprints`]), known only to
     /// the two sides.
     ///
-    /// [`Replica::bucket_fingerprints`]: super::Replica::parts
+    /// [`Replica::bucket_fingerprints`]: super::Replica::bucket_fingerprints
     pub fn salt_with(&self, other: &Self) -> u64 {
         self.salt ^ other.salt
     }

@@ -126,7 +126,7 @@ impl DigestMismatches {
         }
     }
 
-    /// Returns when to call [`due`](Self::due) next.
+    /// Returns when to call [`poll`](Self::poll) next.
     pub fn deadline(&self) -> Option<Duration> {
         self.differing.values().map(|difference| difference.due).min()
     }

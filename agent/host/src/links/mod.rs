@@ -278,7 +278,7 @@ impl LinksHandle {
     }
 
     /// Sets and persists the links. `None` reverts to the configuration or the host's addresses.
-    /// `links` must be validated and sorted ([`peerage_types::login_links::in_order`]).
+    /// `links` must be validated and sorted ([`peerage_types::links::validate_and_sort`]).
     ///
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
@@ -286,7 +286,7 @@ impl LinksHandle {
         self.send_command(|answer| LinksTaskCommand::Set(links, answer)).await
     }
 
-    /// Like [`take`](Self::take), but reverts to the previous links after `lasts` unless they are
+    /// Like [`set`](Self::set), but reverts to the previous links after `lasts` unless they are
     /// confirmed.
     ///
     /// # Errors

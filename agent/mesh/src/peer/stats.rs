@@ -91,7 +91,7 @@ pub enum DisconnectReason {
         /// The message.
         message: String,
     },
-    /// No packet arrived within [`super::IDLE_TIMEOUT`].
+    /// No packet arrived within [`crate::IDLE_TIMEOUT`].
     #[error("silent for too long")]
     Silent,
     /// A stateless reset arrived: the peer's agent has restarted.

@@ -21,8 +21,8 @@ use super::peer::{Peer, PeerIdentity};
 /// Header that marks an automatic page refresh, as opposed to user activity.
 const REFRESH: &str = "x-refresh";
 
-/// Adds [`RequestContext`] and the [`Holder`](super::fair_limiter::Holder) to each request's extensions, and a
-/// renewed ticket to its response.
+/// Adds [`RequestContext`] and the [`LimiterKey`](super::fair_limiter::LimiterKey) to each
+/// request's extensions, and a renewed ticket to its response.
 pub(super) async fn identify(
     State(sign_in): State<SignIn>,
     mut request: Request,

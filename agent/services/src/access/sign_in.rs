@@ -338,7 +338,7 @@ impl SignIn {
     /// Hashes a new password.
     ///
     /// # Errors
-    /// [`Crowded`].
+    /// [`Overloaded`].
     pub async fn hash(&self, password: String) -> Result<String, Overloaded> {
         self.0.passwords.hash(password).await
     }

@@ -77,7 +77,7 @@ pub struct Programs {
 
 impl Programs {
     /// Creates the services from the configuration, the helper client and the data directory.
-    /// Nothing runs until they are [started](Self::keep).
+    /// Nothing runs until they are [started](Self::start).
     pub fn new(
         mirror: Option<MirrorConfig>,
         credentials: Option<PathBuf>,

@@ -142,7 +142,7 @@ impl Guests {
         self.cached(nodes)
     }
 
-    /// Like [`survey`](Self::survey), but returns the cached data without waiting.
+    /// Like [`fetch`](Self::fetch), but returns the cached data without waiting.
     pub fn cached(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeGuests> {
         let mut seen = self
             .remote_inventories()
@@ -153,7 +153,7 @@ impl Guests {
         seen
     }
 
-    /// Queries another node again. The next [`survey`](Self::survey) waits up to a second for the
+    /// Queries another node again. The next [`fetch`](Self::fetch) waits up to a second for the
     /// response.
     pub fn refresh(&self, node: NodeId) {
         if let Some(remote_inventories) = self.remote_inventories() {

@@ -52,7 +52,7 @@ pub enum MemberFrame {
     /// Part of the state.
     #[serde(rename = "changes")]
     Changes(Vec<ByteBuf>),
-    /// A chunk of the encoded GC watermark ([`peerage_crdt::floor`]).
+    /// A chunk of the encoded GC watermark ([`peerage_crdt::gc_watermark`]).
     #[serde(rename = "floor")]
     Floor(ByteBuf),
     /// The end of the state, with the member's version vector.

@@ -1,6 +1,6 @@
 //! Secrets: values that are always stored encrypted ("sealed") and that only members can decrypt.
 //!
-//! A sealed value is a JSON object with the single key [`MARK`](peerage_types::key_distribution::MARK). It
+//! A sealed value is a JSON object with the single key [`MARK`](peerage_types::sealing::MARK). It
 //! keeps this form in the settings, their history, on the wire, in exports and in backups. It is
 //! encrypted with the key of an *epoch*, whose record holds that key wrapped separately for each
 //! member. A member rotates to a new epoch if every epoch that it knows was readable by a former or

@@ -1,5 +1,5 @@
 //! Trials (confirmed commits) in a document: the field values while they are pending and after they
-//! expire. See [`crate::change::Trial`].
+//! expire. See [`crate::change::PendingConfirm`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

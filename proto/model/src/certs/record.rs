@@ -390,7 +390,7 @@ pub struct Deployed {
     pub serial: Option<String>,
     /// The hash of the certificate and target of the last deployment attempt.
     pub subject: u64,
-    /// As in [`Trouble`].
+    /// As in [`FailedAttempt`].
     pub basis: u64,
     /// The error of that attempt, if it failed.
     pub fault: Option<String>,

@@ -146,7 +146,7 @@ impl NodeMetaTable {
     }
 
     /// Returns whether an urgent update has arrived since the last call; see
-    /// [`Vitals::is_urgent_after`].
+    /// [`NodeMeta::is_urgent_after`].
     pub fn take_urgent(&mut self) -> bool {
         std::mem::take(&mut self.has_urgent)
     }

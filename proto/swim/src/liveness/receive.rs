@@ -16,7 +16,8 @@ impl Liveness {
     /// Handles a datagram from the authenticated peer `from`.
     ///
     /// # Errors
-    /// [`Refused`] if the datagram is rejected, which changes nothing. No input causes a panic.
+    /// [`LivenessError`] if the datagram is rejected, which changes nothing. No input causes a
+    /// panic.
     pub fn on_datagram(
         &mut self,
         now: Now,

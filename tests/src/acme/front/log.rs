@@ -99,7 +99,7 @@ impl LoggedRequest {
     }
 
     /// Returns the public key in the CSR of a finalize request, encoded like
-    /// [`Issued::key`](crate::acme::Issued::key).
+    /// [`IssuedCert::key`](crate::acme::IssuedCert::key).
     pub fn key(&self) -> String {
         let der = decode_base64url(&self.payload["csr"]);
         let (_, csr) = X509CertificationRequest::from_der(&der).expect("it holds a CSR");

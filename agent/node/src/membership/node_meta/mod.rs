@@ -1,7 +1,7 @@
 //! Gossips node metadata: each node's signed record about itself.
 //!
-//! [`NodeMetaTable`] decides what to send and accept, and [`circle`] decides with whom and how often.
-//! Failure detection is independent of this.
+//! [`NodeMetaTable`] decides what to send and accept, and [`peer_subset`] decides with whom and how
+//! often. Failure detection is independent of this.
 //!
 //! After an urgent update a node starts a few exchanges in quick succession, then one every 30
 //! seconds (as in Trickle, RFC 6206). Load and memory usage travel with these exchanges.
@@ -186,7 +186,7 @@ impl NodeMetaHandle {
         *self.circle.borrow()
     }
 
-    /// Returns a watch channel of [`Self::circle`].
+    /// Returns a watch channel of [`Self::subset_size`].
     pub fn watch_subset_size(&self) -> watch::Receiver<usize> {
         self.circle.clone()
     }
