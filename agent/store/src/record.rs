@@ -56,7 +56,7 @@ pub(super) enum Kind {
     /// An unreadable region of the previous file was omitted from this one.
     Gap = 10,
     /// All earlier damage has been repaired.
-    Mended = 11,
+    Repaired = 11,
     /// The full GC watermark.
     Floor = 12,
     /// One completed GC round, which advances the watermark.
@@ -86,7 +86,7 @@ pub(super) enum RecordSubject {
     Owner(NodeId),
     Lost(String),
     Gap,
-    Mended,
+    Repaired,
     Floor,
     Cut,
     Tally(Writer),
@@ -151,7 +151,7 @@ impl Kind {
             8 => Self::Owner,
             9 => Self::Lost,
             10 => Self::Gap,
-            11 => Self::Mended,
+            11 => Self::Repaired,
             12 => Self::Floor,
             13 => Self::Cut,
             14 => Self::Tally,
@@ -164,7 +164,7 @@ impl Kind {
             Self::Put | Self::Forget | Self::Seen => key_len == DOT_LEN,
             Self::Meta | Self::MetaDelete | Self::Lost => key_len <= META_NAME_BYTES_MAX,
             Self::Owner => key_len == NodeId::LEN,
-            Self::ClearReplica | Self::Mark | Self::Gap | Self::Mended => key_len == 0,
+            Self::ClearReplica | Self::Mark | Self::Gap | Self::Repaired => key_len == 0,
             Self::Floor | Self::Cut => key_len == 0,
             Self::Tally => key_len == WRITER_LEN,
         }
@@ -187,7 +187,7 @@ impl RecordSubject {
             Kind::Owner => Self::Owner(NodeId(array(key))),
             Kind::Lost => Self::Lost(String::from_utf8(key.to_vec()).ok()?),
             Kind::Gap => Self::Gap,
-            Kind::Mended => Self::Mended,
+            Kind::Repaired => Self::Repaired,
             Kind::Floor => Self::Floor,
             Kind::Cut => Self::Cut,
             Kind::Tally => Self::Tally(parse_writer(key)),
@@ -206,7 +206,7 @@ impl RecordSubject {
             Self::Owner(node) => (Kind::Owner, node.0.to_vec()),
             Self::Lost(name) => (Kind::Lost, name.as_bytes().to_vec()),
             Self::Gap => (Kind::Gap, Vec::new()),
-            Self::Mended => (Kind::Mended, Vec::new()),
+            Self::Repaired => (Kind::Repaired, Vec::new()),
             Self::Floor => (Kind::Floor, Vec::new()),
             Self::Cut => (Kind::Cut, Vec::new()),
             Self::Tally(writer) => (Kind::Tally, writer_key(*writer)),
@@ -237,7 +237,7 @@ pub(super) fn subject_and_value(
             (RecordSubject::MetaDelete((*name).to_owned()), nothing.into())
         }
         Write::ClearReplica => (RecordSubject::ClearReplica, nothing.into()),
-        Write::Mended => (RecordSubject::Mended, nothing.into()),
+        Write::Mended => (RecordSubject::Repaired, nothing.into()),
     };
     let bounded = |what, found, bound| match found > bound {
         true => Err(StoreError::TooLarge { what, found, bound }),

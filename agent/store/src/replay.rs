@@ -111,7 +111,7 @@ impl<V> JournalContents<V> {
                 self.lost_meta.insert(name);
             }
             (RecordSubject::Gap, _) => self.unnamed += 1,
-            (RecordSubject::Mended, _) => {
+            (RecordSubject::Repaired, _) => {
                 self.seen = self.seen_before_damage().into_iter().collect();
                 if !self.is_watermark_valid() {
                     self.clear_watermark();

@@ -27,11 +27,11 @@ pub enum NetworkFault {
 /// Returns an `nft` script that replaces the current rules with those for the given faults.
 pub(super) fn nft_script(faults: &[NetworkFault], networks: usize) -> String {
     // Deleting a missing table fails, so create it first, which is a no-op if it exists.
-    let mut script = String::from("table bridge trouble\ndelete table bridge trouble\n");
+    let mut script = String::from("table bridge faults\ndelete table bridge faults\n");
     if faults.is_empty() {
         return script;
     }
-    script.push_str("table bridge trouble {\nchain forward {\n");
+    script.push_str("table bridge faults {\nchain forward {\n");
     script.push_str("type filter hook forward priority 0; policy accept;\n");
     for fault in faults {
         for network in 0..networks {

@@ -33,7 +33,7 @@ enum Event {
         to: usize,
         from: usize,
         datagram: Vec<u8>,
-        is_beat: bool,
+        is_heartbeat: bool,
     },
     /// The transport acknowledges a heartbeat.
     Ack {
@@ -229,7 +229,7 @@ impl SwimSim {
                     self.apply_outputs(at, outputs);
                 }
             }
-            Event::Arrival { to, from, datagram, is_beat: is_heartbeat } if self.nodes[to].up => {
+            Event::Arrival { to, from, datagram, is_heartbeat } if self.nodes[to].up => {
                 self.connect(to, from);
                 self.connect(from, to);
                 if is_heartbeat {
@@ -303,7 +303,7 @@ impl SwimSim {
             self.sent.datagrams += 1;
             self.sent.bytes += datagram.len() as u64;
             let to = self.index_of(&to);
-            self.transmit(at, to, Event::Arrival { to, from: at, datagram, is_beat: is_heartbeat });
+            self.transmit(at, to, Event::Arrival { to, from: at, datagram, is_heartbeat });
         }
         let node = &mut self.nodes[at];
         let next = node.core.next_deadline().map(|deadline| deadline.max(self.now));

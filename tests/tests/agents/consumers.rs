@@ -33,7 +33,8 @@ fn conf_dir(agent: &Agent) -> PathBuf {
 const CONF: &str = "[[folder]]\npath = 'DIR/conf'\n";
 
 /// A command that appends its input and a marker to a file on each run.
-const RECORDING_COMMAND: &str = "[command.tell]\nrun = ['sh', '-c', '(cat; echo .) >>DIR/told']\n";
+const RECORDING_COMMAND: &str =
+    "[command.record]\nrun = ['sh', '-c', '(cat; echo .) >>DIR/recorded']\n";
 
 fn read(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default()
@@ -60,8 +61,8 @@ fn wait_for_apply_error(agent: &Agent, path: &str, words: &str) {
 #[test]
 fn hook_runs_once_per_change_and_not_after_a_restart() {
     let (mut agent, _helper) = agent_with_helper("pve-1", RECORDING_COMMAND);
-    let output = agent.file("told");
-    agent.set("hooks/nas", json!({"run": "tell", "paths": ["shares"]}));
+    let output = agent.file("recorded");
+    agent.set("hooks/nas", json!({"run": "record", "paths": ["shares"]}));
 
     let many: String = (0..1000).map(|i| format!("[\"shares/n{i:04}\"]\nsize = {i}\n")).collect();
     agent.cli_with_stdin(&["settings", "apply", "-f", "-"], &many).assert_exit(0);
@@ -94,27 +95,27 @@ fn template_is_rendered_and_failure_keeps_the_last_good_file() {
     agent.set("app/web", json!({"port": 80}));
     let text = "# {{ node.name }}\nport={{ setting('app/web').port }}\n";
     let template =
-        json!({"text": text, "file": file, "mode": "0640", "check": "check", "reload": "tell"});
+        json!({"text": text, "file": file, "mode": "0640", "check": "check", "reload": "record"});
     agent.set("templates/web", template);
     wait_for_content(&file, "# pve-1\nport=80\n");
     assert_eq!(fs::metadata(&file).expect("it is there").permissions().mode() & 0o7777, 0o640);
-    wait_for_content(&agent.file("told"), ".\n");
+    wait_for_content(&agent.file("recorded"), ".\n");
 
     agent.set("app/web", json!({"port": 0}));
     wait_for_apply_error(&agent, "templates/web", "bad port");
     assert_eq!(read(&file), "# pve-1\nport=80\n");
-    assert_eq!(read(&agent.file("told")), ".\n", "nothing was reloaded");
+    assert_eq!(read(&agent.file("recorded")), ".\n", "nothing was reloaded");
     let notice = agent.status()["notices"][0].clone();
     assert_eq!(notice["kind"], "consumers");
     assert!(notice["message"].as_str().is_some_and(|m| m.contains("templates/web")), "{notice}");
 
     agent.set("app/web", json!({"port": 80}));
     until("it is as before", LATER, || agent.why_not_in_use("app/web"), Value::is_null);
-    assert_eq!(read(&agent.file("told")), ".\n", "the file never changed");
+    assert_eq!(read(&agent.file("recorded")), ".\n", "the file never changed");
 
     agent.set("app/web", json!({"port": 81}));
     wait_for_content(&file, "# pve-1\nport=81\n");
-    wait_for_content(&agent.file("told"), ".\n.\n");
+    wait_for_content(&agent.file("recorded"), ".\n.\n");
     until("it is in force", SOON, || agent.why_not_in_use("app/web"), Value::is_null);
     until("no notice is left", SOON, || agent.status()["notices"].clone(), |n| *n == json!([]));
     agent.cli(&["settings", "unset", "app/web"]).assert_exit(0);
@@ -146,12 +147,12 @@ fn hung_command_is_killed_and_blocks_no_other() {
     let (agent, helper) = agent_with_helper("pve-1", &format!("{RECORDING_COMMAND}{hang}"));
     agent.set("hooks/hang", json!({"run": "hang", "wait": 0}));
     until("it hangs", SOON, || read(&agent.file("pid")), |pid| !pid.is_empty());
-    agent.set("hooks/tell", json!({"run": "tell", "wait": 0, "paths": ["app"]}));
+    agent.set("hooks/record", json!({"run": "record", "wait": 0, "paths": ["app"]}));
     agent.set("app/x", json!({"n": 1}));
     until(
         "the other hook runs",
         SOON,
-        || read(&agent.file("told")),
+        || read(&agent.file("recorded")),
         |output| output == "app/x\n.\n",
     );
 
@@ -175,8 +176,8 @@ fn interrupted_apply_is_retried_after_a_restart() {
         agent_with_helper("pve-1", &format!("{CONF}{RECORDING_COMMAND}{slow}"));
     let file = conf_dir(&agent).join("app");
     let began = agent.file("began");
-    agent.set("templates/app", json!({"text": "1\n", "file": file, "reload": "tell"}));
-    wait_for_content(&agent.file("told"), ".\n");
+    agent.set("templates/app", json!({"text": "1\n", "file": file, "reload": "record"}));
+    wait_for_content(&agent.file("recorded"), ".\n");
 
     // Kill the helper while the check command runs on the new file, which is already in place.
     agent.set("templates/app", json!({"text": "2\n", "check": "slow"}));
@@ -185,7 +186,7 @@ fn interrupted_apply_is_retried_after_a_restart() {
     wait_for_apply_error(&agent, "templates/app", "peerage helper");
     fs::write(agent.file("go"), "").expect("it can be written");
     helper.start();
-    wait_for_content(&agent.file("told"), ".\n.\n");
+    wait_for_content(&agent.file("recorded"), ".\n.\n");
     assert_eq!(read(&file), "2\n");
     assert_eq!(
         fs::read_dir(conf_dir(&agent)).expect("it is there").count(),
@@ -196,7 +197,7 @@ fn interrupted_apply_is_retried_after_a_restart() {
     // Kill the agent after the file has changed but before the reload completes.
     fs::remove_file(agent.file("go")).expect("it is there");
     fs::remove_file(&began).expect("it is there");
-    agent.set("templates/app", json!({"text": "3\n", "check": "tell", "reload": "slow"}));
+    agent.set("templates/app", json!({"text": "3\n", "check": "record", "reload": "slow"}));
     until("it is being reloaded", SOON, || read(&began), |began| !began.is_empty());
     agent.kill();
     helper.kill();
@@ -211,7 +212,7 @@ fn interrupted_apply_is_retried_after_a_restart() {
 fn missing_helper_or_permission_is_reported_with_a_remedy() {
     let agent = Agent::start("pve-1");
     agent.create("north");
-    agent.set("hooks/here", json!({"run": "tell", "paths": ["hooks"], "nodes": ["pve-1"]}));
+    agent.set("hooks/here", json!({"run": "record", "paths": ["hooks"], "nodes": ["pve-1"]}));
     wait_for_apply_error(&agent, "hooks/here", "systemctl enable --now peerage-hands.socket");
     agent.set("storage/local", json!({"type": "dir", "path": "/mnt/local"}));
     wait_for_apply_error(&agent, "storage/local", "systemctl enable --now peerage-hands.socket");
@@ -326,10 +327,10 @@ fn write_burst_causes_one_reload_unless_wait_max_is_reached() {
     // A busy machine needs more than a second for these writes, and may pause between two of them.
     agent.set(
         "templates/patient",
-        json!({"text": text, "file": patient, "reload": "tell", "wait": 3, "wait-max": 600}),
+        json!({"text": text, "file": patient, "reload": "record", "wait": 3, "wait-max": 600}),
     );
     agent.set("templates/hasty", json!({"text": text, "file": hasty, "wait-max": 1}));
-    wait_for_content(&agent.file("told"), ".\n");
+    wait_for_content(&agent.file("recorded"), ".\n");
     wait_for_content(&hasty, "0");
 
     let mut port = 0;
@@ -341,16 +342,16 @@ fn write_burst_causes_one_reload_unless_wait_max_is_reached() {
 
     wait_for_content(&patient, &port.to_string());
     until("it is in force", SOON, || agent.why_not_in_use("templates/patient"), Value::is_null);
-    assert_eq!(read(&agent.file("told")), ".\n.\n");
+    assert_eq!(read(&agent.file("recorded")), ".\n.\n");
 }
 
 /// A command may have applied a new document before failing, so it must still be notified of the
 /// removal.
 #[test]
 fn failed_hook_is_notified_of_a_removal() {
-    let (agent, helper) = agent_with_helper("pve-1", "[command.tell]\nrun = ['false']\n");
+    let (agent, helper) = agent_with_helper("pve-1", "[command.record]\nrun = ['false']\n");
     agent.set("app/x", json!({"n": 1}));
-    agent.set("hooks/app", json!({"run": "tell", "paths": ["app"]}));
+    agent.set("hooks/app", json!({"run": "record", "paths": ["app"]}));
     until(
         "it fails",
         LATER,
@@ -359,7 +360,7 @@ fn failed_hook_is_notified_of_a_removal() {
     );
     agent.cli(&["settings", "unset", "app/x"]).assert_exit(0);
     helper.set_allowlist(&expand_dir(&agent, RECORDING_COMMAND));
-    wait_for_content(&agent.file("told"), "app/x\n.\n");
+    wait_for_content(&agent.file("recorded"), "app/x\n.\n");
 }
 
 #[cfg(feature = "system")]
@@ -374,8 +375,8 @@ mod system {
         let folder = conf_dir(&agent);
         let template = |file: &str| json!({"text": "x\n", "file": agent.file(file)});
         agent.set("app/x", json!({"n": 1}));
-        agent.set("hooks/any", json!({"run": "tell", "paths": ["app"]}));
-        wait_for_apply_error(&agent, "hooks/any", "allows no command tell");
+        agent.set("hooks/any", json!({"run": "record", "paths": ["app"]}));
+        wait_for_apply_error(&agent, "hooks/any", "allows no command record");
         for file in ["other/x", "conf"] {
             agent.set("templates/any", template(file));
             let place = agent.file(file).display().to_string();
@@ -411,6 +412,6 @@ mod system {
             fs::metadata(&secret).expect("it is there").permissions().mode() & 0o7777,
             0o600
         );
-        until("the hook runs, too", LATER, || agent.file("told").exists(), |is| *is);
+        until("the hook runs, too", LATER, || agent.file("recorded").exists(), |is| *is);
     }
 }

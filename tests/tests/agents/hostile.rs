@@ -179,7 +179,7 @@ fn equivocating_founder_is_reported_and_evicts_no_member() {
     let conflicting = |first: &SignedChange| {
         let other = |n: u32| {
             let mut conflicting = draft.clone();
-            conflicting.path = format!("twins/{}/{n}", first.dot.seq).parse().expect("a path");
+            conflicting.path = format!("forks/{}/{n}", first.dot.seq).parse().expect("a path");
             (conflicting.dot, conflicting.before) = (first.dot, first.before);
             sign_change(&conflicting, hostile.key())
         };

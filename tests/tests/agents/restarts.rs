@@ -208,7 +208,7 @@ fn a_second_agent_on_the_same_data_is_refused() {
     let fleet = Fleet::start(1);
     let data = fleet[0].data();
 
-    let ended = Agent::named("twin").with_data_dir(data.into()).run_to_end();
+    let ended = Agent::named("second").with_data_dir(data.into()).run_to_end();
 
     assert_ne!(ended.code, 0);
     ended.assert_stderr(&[data.to_str().unwrap()]);

@@ -29,7 +29,7 @@ pub enum CertCommand {
     /// Show how a certificate counts against the CA's rate limits; nothing is written or sent
     Plan {
         #[command(flatten)]
-        wish: CertSpecArgs,
+        spec: CertSpecArgs,
         /// Plan for this number of nodes
         #[arg(long, value_name = "N")]
         count: Option<u32>,
@@ -71,7 +71,7 @@ pub enum CertCommand {
 #[derive(Debug, Args)]
 pub struct AddArgs {
     #[command(flatten)]
-    wish: CertSpecArgs,
+    spec: CertSpecArgs,
     /// A field to remove; may be repeated
     #[arg(long, value_name = "FIELD")]
     unset: Vec<String>,
@@ -103,7 +103,7 @@ pub struct OrderArgs {
 pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Console) -> CliResult {
     match command {
         CertCommand::Add(args) => add(args, client, console).await,
-        CertCommand::Plan { wish: spec, count } => {
+        CertCommand::Plan { spec, count } => {
             let (name, fields) = spec.into_fields(client, console).await?;
             let plan = client.call(&PlanCert { name, fields, count }).await?;
             match console.wants_json() {
@@ -142,7 +142,7 @@ pub(crate) async fn run(command: CertCommand, client: &Client, console: &mut Con
 }
 
 async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
-    let (name, fields) = args.wish.into_fields(client, console).await?;
+    let (name, fields) = args.spec.into_fields(client, console).await?;
     let mut planned = PlanCert { name: name.clone(), fields: fields.clone(), count: None };
     planned.fields.extend(args.unset.iter().map(|field| (field.clone(), serde_json::Value::Null)));
     // Ignore a planning error: the write below reports invalid fields.

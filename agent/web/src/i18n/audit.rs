@@ -2,7 +2,7 @@
 
 texts! {
     /// Messages for the audit log of one node.
-    Deeds {
+    Audit {
         link: "Audit log", "它做過的事";
         title(&str): |node| format!("Audit log of {node}"), |node| format!("{node} 做過的事");
         since: "Since", "起始時間";

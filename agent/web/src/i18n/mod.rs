@@ -104,7 +104,7 @@ pub(super) struct MessageCatalog {
     pub(super) account: account::Account,
     pub(super) all_settings: all_settings::AllSettings,
     pub(super) certs: certs::Certs,
-    pub(super) audit: audit::Deeds,
+    pub(super) audit: audit::Audit,
     pub(super) events: events::Events,
     pub(super) guests: guests::Guests,
     pub(super) invitations: invitations::Invitations,

@@ -205,8 +205,8 @@ fn nested_member_matches_one_guest_without_cycles() {
         ..container("vm")
     };
     let all = [
-        host("a", vec![with("b", "b"), with("twin", "d"), vm]),
-        host("b", vec![with("a", "a"), with("twin", "d")]),
+        host("a", vec![with("b", "b"), with("shared", "d"), vm]),
+        host("b", vec![with("a", "a"), with("shared", "d")]),
         Inventory {
             machine: machine_id_hash("0123abcd00004000800000000000000f\n"),
             ..Inventory::default()

@@ -45,7 +45,7 @@ pub(crate) const OWN: &str = "hostile";
 const OWN_MAX: u64 = 3_000;
 
 /// Path prefix of changes signed by unadmitted keys. It is below [`OWN`], all of which is reverted.
-const UNADMITTED_PREFIX: &str = "hostile/strangers";
+const UNADMITTED_PREFIX: &str = "hostile/unadmitted";
 
 /// Maximum number of fake members.
 const GUESTS_MAX: usize = 200;
@@ -82,7 +82,7 @@ pub(crate) enum IntruderAttack {
     /// Requests the removal of other members.
     RemovesMembers,
     /// Admits members that do not exist.
-    LetsInGuests,
+    AdmitsFakeMembers,
     /// Creates invitations.
     Invites,
     /// Unsets the fields with which other members contest their removal.
@@ -94,7 +94,7 @@ pub(crate) enum IntruderAttack {
     /// Sends oversized records and documents.
     WritesTooMuch,
     /// Sends changes signed by unadmitted keys.
-    SpeaksForStrangers,
+    SendsUnadmittedChanges,
     /// Sends garbage on a stream of a random kind.
     Babbles,
     /// Opens streams of a random kind and holds them open.
@@ -102,7 +102,7 @@ pub(crate) enum IntruderAttack {
     /// Sends bogus relay requests and forged relayed packets.
     SendsAstray,
     /// Sends a leave message but keeps running.
-    SaysGoodbye,
+    FakesLeave,
     /// Declares other members down.
     CallsOthersDead,
     /// Refuses all incoming connections with invalid evidence, until the next attack.
@@ -126,17 +126,17 @@ impl IntruderAttack {
         Self::WritesInTheYear9999,
         Self::SignsTwice,
         Self::RemovesMembers,
-        Self::LetsInGuests,
+        Self::AdmitsFakeMembers,
         Self::Invites,
         Self::SilencesObjections,
         Self::Renames,
         Self::SaysThatOthersMoved,
         Self::WritesTooMuch,
-        Self::SpeaksForStrangers,
+        Self::SendsUnadmittedChanges,
         Self::Babbles,
         Self::HoldsSessions,
         Self::SendsAstray,
-        Self::SaysGoodbye,
+        Self::FakesLeave,
         Self::CallsOthersDead,
         Self::RefusesDials,
         Self::SpoofsVitals,
@@ -210,7 +210,7 @@ impl Intruder {
     /// that all members accept. Must be called while connected and before the first attack.
     pub(crate) fn leave_audit_traces(&mut self) {
         for attack in
-            [IntruderAttack::Renames, IntruderAttack::Invites, IntruderAttack::LetsInGuests]
+            [IntruderAttack::Renames, IntruderAttack::Invites, IntruderAttack::AdmitsFakeMembers]
         {
             self.execute(attack);
         }
@@ -276,7 +276,7 @@ impl Intruder {
                     self.write_and_push(&member_path(&other).to_string(), removal);
                 }
             }
-            IntruderAttack::LetsInGuests => {
+            IntruderAttack::AdmitsFakeMembers => {
                 for _ in 0..self.rng.between(1, 10) {
                     if let Some((_, admission)) = self.admit() {
                         self.push(&[admission]);
@@ -331,7 +331,7 @@ impl Intruder {
                     change.set = (0..fields).map(|n| (field(n), json!("much"))).collect();
                 });
             }
-            IntruderAttack::SpeaksForStrangers => self.push_unadmitted_changes(),
+            IntruderAttack::SendsUnadmittedChanges => self.push_unadmitted_changes(),
             IntruderAttack::Babbles => self.send_garbage(),
             IntruderAttack::HoldsSessions => {
                 let (other, kind) = (self.random_peer(), self.random_stream_kind());
@@ -346,7 +346,7 @@ impl Intruder {
                 }
             }
             IntruderAttack::SendsAstray => self.abuse_relay(),
-            IntruderAttack::SaysGoodbye => self.fake_leave(),
+            IntruderAttack::FakesLeave => self.fake_leave(),
             IntruderAttack::CallsOthersDead => self.declare_others_down(),
             IntruderAttack::RefusesDials => self.refuse_dials(),
             IntruderAttack::SpoofsVitals => self.spoof_node_meta(),
@@ -467,7 +467,7 @@ impl Intruder {
     fn equivocate(&mut self) {
         let one = self.draft(self.me());
         let mut other = one.clone();
-        other.set = other.set.keys().map(|field| (field.clone(), json!("twin"))).collect();
+        other.set = other.set.keys().map(|field| (field.clone(), json!("fork"))).collect();
         let versions = [one, other].map(|change| sign_change(&change, self.hostile.key()));
         let frames = versions.map(|version| self.frame(vec![version]));
         let mesh = self.hostile.mesh().clone();

@@ -93,7 +93,7 @@ fn storage_cannot_hide_files_or_escape_allowlist() {
         ("own", format!("{nfs} path=/mnt/own"), "mounts something at /mnt/own by itself"),
         ("suid", format!("{nfs} path=/mnt/suid options=suid"), "is not allowed in this form"),
         ("lure", format!("{nfs} path=/mnt/lure"), "template/iso cannot be created"),
-        ("twin", format!("{nfs} path=/mnt/lure"), "storage/lure has the folder"),
+        ("shared", format!("{nfs} path=/mnt/lure"), "storage/lure has the folder"),
         ("disk", "type=dir path=/mnt/disk is_mountpoint=yes".into(), "nothing is mounted"),
     ] {
         host.shell(&format!("peerage settings set storage/{name} content=iso {fields}"));

@@ -11,25 +11,25 @@ const INTRUDER: &str = r#"
 use strict;
 use POSIX ();
 $| = 1;
-sub told { my ($what, $done) = @_; print "$what: ", ($done ? "done" : "denied"), "\n"; }
+sub report { my ($what, $done) = @_; print "$what: ", ($done ? "done" : "denied"), "\n"; }
 for my $folder (qw(/etc /usr /boot /root /home /opt /var/lib /var/lib/peerage /tmp)) {
     my $done = open(my $file, '>', "$folder/intruder");
     unlink("$folder/intruder") if $done;
-    told("write $folder", $done);
+    report("write $folder", $done);
 }
-told("read /root", opendir(my $root, '/root'));
+report("read /root", opendir(my $root, '/root'));
 my %number = (
     x86_64 => { mmap => 9, socket => 41, unshare => 272, setuid => 105, sethostname => 170 },
     aarch64 => { mmap => 222, socket => 198, unshare => 97, setuid => 146, sethostname => 161 },
 );
 my $call = $number{(POSIX::uname())[4]};
 # A page that is both written and executed; packets as they are on the wire; a user namespace.
-told("writable code", syscall($call->{mmap}, 0, 4096, 7, 0x22, -1, 0) != -1);
-told("raw packets", syscall($call->{socket}, 17, 3, 0) != -1);
-told("namespaces", syscall($call->{unshare}, 0x10000000) != -1);
-told("setuid root", syscall($call->{setuid}, 0) != -1);
+report("writable code", syscall($call->{mmap}, 0, 4096, 7, 0x22, -1, 0) != -1);
+report("raw packets", syscall($call->{socket}, 17, 3, 0) != -1);
+report("namespaces", syscall($call->{unshare}, 0x10000000) != -1);
+report("setuid root", syscall($call->{setuid}, 0) != -1);
 my $name = 'pve-1';
-told("host name", syscall($call->{sethostname}, $name, 5) != -1);
+report("host name", syscall($call->{sethostname}, $name, 5) != -1);
 "#;
 
 #[test]
