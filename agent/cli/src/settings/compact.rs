@@ -26,8 +26,8 @@ fn table(Compacted { before, after, .. }: &Compacted) -> Table {
     };
     row("live", |usage| usage.live_bytes);
     row("history", |usage| usage.history_bytes);
-    row("left by removals", |usage| usage.marker_bytes);
-    row("own records", |usage| usage.record_bytes);
+    row("tombstones", |usage| usage.marker_bytes);
+    row("system records", |usage| usage.record_bytes);
     row("journal", |usage| usage.journal_bytes);
     table
 }
@@ -48,12 +48,12 @@ mod tests {
         };
         let after = SettingsUsage { history_bytes: 0, journal_bytes: 1_000_000, ..before };
         let expected = "\
-KEPT              BEFORE    AFTER
-live              800.0 kB  800.0 kB
-history           350.0 kB  0 B
-left by removals  1.0 kB    1.0 kB
-own records       2.0 kB    2.0 kB
-journal           2.4 MB    1.0 MB
+KEPT            BEFORE    AFTER
+live            800.0 kB  800.0 kB
+history         350.0 kB  0 B
+tombstones      1.0 kB    1.0 kB
+system records  2.0 kB    2.0 kB
+journal         2.4 MB    1.0 MB
 ";
         assert_eq!(table(&Compacted { forgotten: 17, before, after }).to_string(), expected);
     }
