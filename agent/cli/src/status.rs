@@ -136,7 +136,8 @@ mod tests {
             "version": "0.1.0", "uptime_s": 3_700, "boot": 4, "addresses": [],
         }))
         .unwrap();
-        let expected = "Cluster    lab (abcdef01)
+        let expected = "\
+Cluster    lab (abcdef01)
 Node       pve-1 (01234567), member
 Members    1 alive, 1 down
 Settings   0 documents, 800.0 kB of 100.0 MB; 350.0 kB of history, digest 01234567, 1 conflict (peerage settings conflicts)
