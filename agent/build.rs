@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-/// The variable that supplies the commit if the sources have no repository, as in a tarball.
+/// The environment variable that supplies the commit hash when the sources are not in a Git
+/// repository, as in a tarball.
 const COMMIT_VARIABLE: &str = "PEERAGE_BUILD_COMMIT";
 
-/// Number of hex digits shown of the commit.
+/// Number of hex digits of the commit hash that `--version` shows.
 const COMMIT_DIGITS: usize = 9;
 
 fn main() {
@@ -28,11 +29,13 @@ fn commit_of_package() -> Option<String> {
 
 /// Returns the commit that is checked out, and has Cargo run this script again when that changes.
 fn commit_of_checkout() -> Option<String> {
-    // Sources that were unpacked inside another repository must not show its commit.
+    // Use Git only if this crate is at `agent/` in the repository. Sources unpacked inside an
+    // unrelated repository must not report that repository's commit.
     git(&["rev-parse", "--show-prefix"]).filter(|prefix| prefix == "agent/")?;
     for name in ["HEAD", "refs/heads", "packed-refs", "reftable"] {
         let path = git(&["rev-parse", "--git-path", name])?;
-        // Cargo treats a missing file as changed in every build.
+        // Watch only paths that exist, because Cargo would rerun this script in every build for a
+        // missing one.
         if Path::new(&path).exists() {
             println!("cargo::rerun-if-changed={path}");
         }

@@ -11,8 +11,8 @@ pub mod demo;
 
 pub use compat::*;
 
-/// The public modules under their current names. `compat` re-exports them with the released names
-/// added.
+/// The public modules of this crate. `compat` re-exports them and adds aliases for the names used
+/// in earlier releases.
 #[allow(unreachable_pub, reason = "`compat` shadows some of them")]
 mod modules {
     pub use peerage_base::{log_throttle, resolver};

@@ -67,7 +67,7 @@ fn run(line: CommandLine) -> Exit {
         }
         Some(Command::Hands(HelperArgs { config, listen })) => {
             let file = config.unwrap_or_else(|| helper::FILE.into());
-            // The helper logs to the journal, or to whoever started it.
+            // The helper logs to stderr, which goes to the journal when systemd starts it.
             let _ = log::begin("info");
             console.end_of(
                 helper::serve(helper::Options { file, socket: listen }).map_err(to_api_error),
@@ -112,7 +112,7 @@ fn run(line: CommandLine) -> Exit {
             let socket = config::client_socket(line.socket, &environment);
             let node = line.through.as_deref();
             let asking = cli::run(command, &socket, node, daemon::BACKUPS, &mut console);
-            // A client does one thing at a time, so one thread is enough.
+            // A CLI command does one thing at a time, so a single-threaded runtime is enough.
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(asking),
                 Err(error) => {
@@ -195,7 +195,8 @@ fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
     daemon::run(config, Box::new(reload)).map_err(to_api_error)
 }
 
-/// Returns the environment variables that are valid UTF-8, as all of peerage's are.
+/// Returns the process's environment variables. Those that are not valid UTF-8 are skipped, because
+/// peerage uses none.
 fn environment() -> Environment {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -209,7 +210,8 @@ fn flags(args: AgentArgs) -> Flags {
     Flags { config, data_dir, socket, listen, advertise, name, join, join_file, replace, web }
 }
 
-/// Lists the configuration. Only the JSON output, which scripts read, repeats keys under their aliases.
+/// Lists the configuration entries for `config show`. With `with_aliases`, entries are also
+/// repeated under their alias keys, for scripts that read the JSON output.
 fn settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
     let setting = |shown: &config::ConfigEntry| Setting {
         key: shown.key,
@@ -232,16 +234,16 @@ fn settings(config: &Config, with_aliases: bool) -> Vec<Setting> {
         .collect()
 }
 
-/// Converts a configuration error. An invalid configuration exits with 2, after which the unit does
-/// not restart.
+/// Converts a configuration error to an API error. An invalid configuration yields exit code 2, on
+/// which the systemd unit does not restart the agent.
 fn config_error(error: ConfigError) -> ApiError {
     let code = if error.is_final() { ErrorCode::BadRequest } else { ErrorCode::Failed };
     ApiError::new(code, error.to_string())
         .hint("`peerage config show` shows the effective values and their sources")
 }
 
-/// Converts an error, with its chain of causes on one line. An error that a restart cannot fix gets
-/// the code `Refused`, to prevent a restart loop.
+/// Converts an error to an API error, with its chain of causes on one line. An error that a restart
+/// cannot fix gets the code `Refused`, so that systemd does not restart the agent in a loop.
 fn to_api_error(error: anyhow::Error) -> ApiError {
     let needs_operator = error.downcast_ref().is_some_and(StoreError::needs_operator);
     let code = if needs_operator { ErrorCode::Refused } else { ErrorCode::Failed };

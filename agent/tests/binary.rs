@@ -85,7 +85,8 @@ fn unknown_peerage_variable_only_warns() {
     assert!(out(&output).contains("\"debug\""), "{}", out(&output));
 }
 
-/// Runs the binary with only these environment variables.
+/// Runs the `peerage` binary with the given arguments, in an environment that contains only
+/// `variables`.
 fn peerage(words: &[&str], variables: &[(&str, &str)]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_peerage"));
     command.args(words).env_clear().envs(variables.iter().copied());

@@ -13,8 +13,8 @@ mod compat;
 
 pub use compat::*;
 
-/// The public modules under their current names. `compat` re-exports them with the released names
-/// added.
+/// The public modules under their current names. `compat` re-exports them and adds aliases for the
+/// names of earlier releases.
 #[allow(unreachable_pub, reason = "`compat` shadows some of them")]
 mod modules {
     pub use peerage_api::{self as api, operations};

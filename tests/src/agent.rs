@@ -36,13 +36,14 @@ pub struct Agent {
     data: PathBuf,
     /// The port that the agent reported in its first status response.
     port: Option<u16>,
-    /// Ports reserved on this host. They are kept across restarts, because peers have stored them.
+    /// The ports reserved for this agent. They are kept across restarts, because other nodes have
+    /// stored the agent's address.
     reserved: ReservedPorts,
     /// The listen address.
     host: String,
     /// The contents of the configuration file.
     config: String,
-    /// The network namespace to run in, if not that of the test.
+    /// The network namespace to run the agent in, or `None` for that of the test process.
     network: Option<Arc<Namespace>>,
     /// A file to mount over `/etc/hosts`.
     hosts: Option<PathBuf>,
@@ -96,19 +97,19 @@ impl Agent {
         self
     }
 
-    /// Listens on this address in place of 127.0.0.1, such as `[::]`.
+    /// Makes the agent listen on the given address, such as `[::]`, instead of 127.0.0.1.
     #[must_use]
     pub fn on_host(mut self, host: &str) -> Self {
         self.move_to(host);
         self
     }
 
-    /// Listens on this address from the next start on.
+    /// Changes the address on which the agent listens, from its next start on.
     pub fn move_to(&mut self, host: &str) {
         host.clone_into(&mut self.host);
     }
 
-    /// Uses this configuration file from the next start on.
+    /// Sets the contents of the agent's configuration file, from its next start on.
     #[must_use]
     pub fn config(mut self, toml: &str) -> Self {
         toml.clone_into(&mut self.config);
@@ -242,7 +243,7 @@ impl Agent {
         child.wait_with_output().expect("the agent ended").into()
     }
 
-    /// Sends SIGKILL, so that anything uncommitted is lost.
+    /// Kills the agent with SIGKILL, so that anything not yet committed to disk is lost.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("a child can be killed");
@@ -267,7 +268,7 @@ impl Agent {
     /// Waits for the agent to exit after a stop request.
     ///
     /// # Panics
-    /// As [`Agent::stop`].
+    /// If the agent does not exit within the stop timeout.
     pub fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("the agent runs");
         match wait_with_timeout(&mut child, STOP_TIMEOUT) {
@@ -312,7 +313,8 @@ impl Agent {
         self.cli_with_stdin(args, "")
     }
 
-    /// Like [`Agent::cli`], with `stdin` as standard input.
+    /// Runs a CLI command against this agent like [`Agent::cli`], with `stdin` as its standard
+    /// input.
     pub fn cli_with_stdin(&self, args: &[&str], stdin: &str) -> ProcessOutput {
         ProcessOutput::run(&mut self.cli_command(args), stdin)
     }
@@ -339,7 +341,8 @@ impl Agent {
         invite["token"].as_str().expect("an invitation has a token").to_owned()
     }
 
-    /// Joins under the name that the agent was started with.
+    /// Makes the agent join a cluster with a join token, under the name that the agent was started
+    /// with.
     pub fn join(&self, token: &str) -> Result<Value, RequestFailure> {
         self.client().post("join", &json!({ "token": token }))
     }
@@ -373,7 +376,7 @@ impl Agent {
         self.try_set(path, fields).expect("it sets")
     }
 
-    /// Like [`Agent::set`], but returns the error instead of panicking.
+    /// Sets fields of a document like [`Agent::set`], but returns an error instead of panicking.
     pub fn try_set(&self, path: &str, fields: Value) -> Result<Value, RequestFailure> {
         self.client().patch(&format!("settings/{path}"), &json!({ "set": fields }))
     }
@@ -438,13 +441,15 @@ impl Agent {
             .arg("--socket")
             .arg(self.socket())
             .args(["--name", &self.name])
-            // Tests must not use the host's real helper.
-            // The alias, because the mixed-version tests also start older agents.
+            // Point the agent at its own helper socket, so that tests never use the host's real
+            // privileged helper. The variable has its old name, because the mixed-version tests
+            // also start older agents.
             .env("PEERAGE_HANDS", self.file("helper.sock"))
             .args(&self.args)
             .envs(self.envs.iter().map(|(name, value)| (name, value)));
-        // Tests must not see the host's guests either. A test that needs guests configures each
-        // engine, and older agents have no guest support.
+        // Turn off guest discovery, so that tests do not see the host's real VMs and containers.
+        // This is skipped for tests that configure `[guests]` themselves, and for older binaries,
+        // which have no guest support.
         if self.binary.is_none() && !self.config.contains("[guests]") {
             command.env("PEERAGE_GUESTS", "off");
         }

@@ -1,4 +1,5 @@
-//! Locates the agent binary, building it once per test process in the profile of the tests.
+//! Locates the `peerage` binary for the tests. It is built once per test process, with the same
+//! Cargo profile as the tests.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -48,8 +49,8 @@ fn build() -> PathBuf {
         _ => &["--package", "peerage"],
     };
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // Cargo sets these for the test. Build scripts watch them, so passing them on would trigger
-    // rebuilds.
+    // Remove the `CARGO_PKG_*` and `CARGO_MANIFEST_*` variables that Cargo set for this test. Build
+    // scripts watch them, so passing them on would trigger rebuilds.
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

@@ -26,7 +26,7 @@ use crate::skip::fail_missing;
 use crate::wait::{SOON, eventually};
 use crate::{Agent, ProcessOutput, binary, require_programs};
 
-/// Allows one browser at a time.
+/// A lock that limits the tests to one running browser at a time.
 static BROWSER_LOCK: Mutex<()> = Mutex::new(());
 
 /// Initial window width and height, in pixels.
@@ -72,7 +72,8 @@ pub struct Browser {
     driver: Child,
     /// The origin of the web UI under test, such as `https://127.0.0.1:4748`.
     origin: String,
-    /// Home directory with the trusted root certificates.
+    /// A temporary home directory for the browser, which holds the root certificates that it
+    /// trusts.
     _home: Option<TempDir>,
     _lock: MutexGuard<'static, ()>,
 }
@@ -223,7 +224,8 @@ impl Browser {
         self.assert_no_errors();
     }
 
-    /// Opens the sign-in page of an agent, and returns the browser's warning, if there is one.
+    /// Opens the sign-in page of an agent, and returns the browser's navigation error, such as a
+    /// certificate warning, if there is one.
     pub fn warning_at(&self, agent: &Agent) -> Option<String> {
         let url = format!("https://localhost:{}/sign-in", agent.status()["web"]["port"]);
         self.devtools("Page.navigate", json!({"url": url}))["errorText"].as_str().map(str::to_owned)
@@ -301,7 +303,8 @@ impl Browser {
         self.wait_for_text_within(SOON, css, text)
     }
 
-    /// Like [`Self::wait_for_text`], with an explicit timeout.
+    /// Waits until an element contains `text`, like [`Self::wait_for_text`], with an explicit
+    /// timeout.
     ///
     /// # Panics
     /// On timeout.
@@ -344,7 +347,8 @@ impl Browser {
     #[track_caller]
     pub fn click(&self, css: &str) {
         self.act(css, |element| async move {
-            // WebDriver does not scroll to an element that lies under the bar at the bottom.
+            // Scroll explicitly, because WebDriver does not scroll to an element that is covered by
+            // the page's fixed bottom bar.
             let script = "arguments[0].scrollIntoView({block: 'nearest'})";
             self.client.execute(script, vec![json!(element)]).await?;
             element.click().await

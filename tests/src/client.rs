@@ -14,7 +14,8 @@ use serde_json::Value;
 /// Prefix of all API paths.
 const ROOT: &str = "/api/v1/";
 
-/// Timeout for a response. It is long because a join waits for unresponsive seeds.
+/// Timeout for a response. It is long because a join request can wait for several unresponsive
+/// nodes before it returns.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum response size, in bytes. A larger one is a bug in the agent.
@@ -45,7 +46,7 @@ impl RequestFailure {
         }
     }
 
-    /// Asserts that the error text contains each of `words`, ignoring case.
+    /// Asserts that the error text contains each of `substrings`, ignoring case.
     ///
     /// # Panics
     /// If one is missing.
@@ -140,7 +141,7 @@ impl Client {
         Connection::open(&self.socket)?.request(method, path, body, &[])
     }
 
-    /// Like [`Client::request`], with extra headers.
+    /// Sends a request with extra headers and returns the full response, whatever its status.
     pub fn request_with_headers(
         &self,
         method: &str,
@@ -350,7 +351,7 @@ pub fn take_event(pending: &mut Vec<u8>) -> Option<Event> {
             lines.map(|rest| rest.strip_prefix(' ').unwrap_or(rest)).collect::<Vec<_>>()
         };
         let data = field("data:").join("\n");
-        // Skip keep-alive comments.
+        // A block without JSON data, such as a keep-alive comment, is skipped.
         if let Ok(data) = serde_json::from_str(&data) {
             return Some(Event { id: field("id:").concat(), data });
         }
@@ -399,7 +400,8 @@ mod tests {
         assert!(events.next(wait).is_none(), "the stream has ended");
     }
 
-    /// Runs `ask` against a mock socket that responds with `text`.
+    /// Calls `make_request` with a client of a mock server that responds with the raw HTTP in
+    /// `text`.
     fn with_mock_response<T>(text: &str, ask: impl FnOnce(Client) -> T) -> T {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");

@@ -13,7 +13,7 @@ pub fn peerage() -> Command {
     for_binary(binary::peerage())
 }
 
-/// Like [`peerage`], for another binary.
+/// Returns a command for the given binary, without inherited `PEERAGE_*` environment variables.
 pub fn for_binary(binary: &Path) -> Command {
     let mut command = Command::new(binary);
     clean_env(&mut command);
@@ -27,7 +27,8 @@ pub fn clean_env(command: &mut Command) {
             command.env_remove(name);
         }
     }
-    // The agent must not mistake the test for a service manager.
+    // Remove `NOTIFY_SOCKET`, so that the agent does not send notifications to the service manager
+    // that runs the tests.
     command.env_remove("NOTIFY_SOCKET");
 }
 
@@ -55,7 +56,8 @@ impl ProcessOutput {
             .spawn()
             .expect("the command starts");
         let mut input = child.stdin.take().expect("it was piped");
-        // A command that ignores its input may exit before it is written.
+        // A write error is ignored, because a command that does not read stdin can exit before the
+        // input is written.
         let _ = input.write_all(stdin.as_bytes());
         drop(input);
         child.wait_with_output().expect("the command ends").into()
@@ -83,7 +85,7 @@ impl ProcessOutput {
         }
     }
 
-    /// Asserts that stderr contains each of `words`, ignoring case.
+    /// Asserts that stderr contains each of `substrings`, ignoring case.
     ///
     /// # Panics
     /// If one is missing.

@@ -26,7 +26,7 @@ pub enum Unit {
     PerSecond,
 }
 
-/// The results of one system at one cluster size, by row.
+/// The benchmark results of one system at one cluster size, with the samples for each table row.
 #[derive(Debug)]
 pub struct BenchResults {
     label: String,
@@ -34,7 +34,7 @@ pub struct BenchResults {
 }
 
 impl BenchResults {
-    /// Creates an empty result set, labelled `of` in progress output.
+    /// Creates an empty result set. `label` identifies it in the progress output.
     pub fn new(of: String) -> Self {
         Self { label: of, rows: Vec::new() }
     }
@@ -65,7 +65,7 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// Creates an empty comparison with `rival`.
+    /// Creates an empty comparison between peerage and the system named `rival`.
     pub fn against(rival: &'static str) -> Self {
         Self { rival, parts: Vec::new() }
     }
@@ -125,7 +125,8 @@ fn format_spread(unit: Unit, measured: &[f64]) -> String {
     }
 }
 
-/// Formats the factor by which our median is better. Returns `None` if either median is zero.
+/// Formats the factor by which peerage's median is better than the other system's. Returns `None`
+/// if either median is zero.
 fn ratio(unit: Unit, ours: &[f64], theirs: &[f64]) -> Option<String> {
     let (ours, theirs) = (quantile(ours, 0.5), quantile(theirs, 0.5));
     let (more, less) = match unit {

@@ -33,13 +33,14 @@ const DATAGRAMS_MAX: usize = 4096;
 /// How a compromised member responds to incoming connections.
 #[derive(Debug, Clone)]
 pub enum DialPolicy {
-    /// Accepts them.
+    /// Accepts incoming connections.
     Accept,
-    /// Rejects them with this refusal.
+    /// Rejects incoming connections with the given reason.
     Reject(Refusal),
 }
 
-/// A compromised member, active until dropped.
+/// An attacker that acts as a cluster member by using that member's stolen key. It stays active
+/// until dropped.
 pub struct CompromisedMember {
     runtime: Runtime,
     mesh: Mesh,
@@ -91,8 +92,8 @@ impl CompromisedMember {
         let policy = Arc::new(Mutex::new(policy));
         let gate = ImpostorGate { hello, policy: policy.clone(), dialled: dialled.clone() };
         let mut runtime = Builder::new_multi_thread();
-        // In reality the other nodes run on separate hosts, where the attacker takes no CPU time
-        // from them.
+        // Run the attacker at the lowest priority. A real attacker would be on another host and
+        // could not take CPU time from the other nodes.
         runtime.worker_threads(1).on_thread_start(lower_priority);
         let runtime = runtime.enable_all().build().expect("a runtime starts");
         let mut router = Router::new();
@@ -106,7 +107,7 @@ impl CompromisedMember {
         Self { runtime, mesh, key, datacenter, others, policy, dialled, datagrams }
     }
 
-    /// Changes the response to incoming connections.
+    /// Sets whether incoming connections are accepted or rejected from now on.
     pub fn set_dial_policy(&self, policy: DialPolicy) {
         *self.policy.lock().unwrap_or_else(PoisonError::into_inner) = policy;
     }
@@ -121,7 +122,8 @@ impl CompromisedMember {
         self.datacenter
     }
 
-    /// Returns the mesh. Use it inside [`CompromisedMember::block_on`] or [`CompromisedMember::spawn`].
+    /// Returns the attacker's peer-to-peer transport. Use it inside [`CompromisedMember::block_on`]
+    /// or [`CompromisedMember::spawn`].
     pub fn mesh(&self) -> &Mesh {
         &self.mesh
     }
@@ -173,7 +175,8 @@ impl CompromisedMember {
         self.others.iter().for_each(|node| self.mesh.send_message(*node, kind, message.clone()));
     }
 
-    /// Pushes a frame to every other member. Returns whether it was queued for any.
+    /// Sends a replication frame to every other member. Returns whether it was queued for at least
+    /// one of them.
     pub fn push(&self, frame: &Bytes) -> bool {
         let _here = self.runtime.enter();
         let pushed = self.others.iter().map(|node| self.mesh.push(*node, frame.clone()));
@@ -207,8 +210,8 @@ pub fn now() -> Now {
     Now { mono: wall, wall_ms: wall.as_millis() as u64 }
 }
 
-/// Signs a single change and wraps it in an envelope, as an agent does. Its values must all be
-/// small.
+/// Signs a single change and encodes it in the wire format, as an agent does. Only changes with
+/// small values are supported.
 pub fn sign_change(change: &Change, key: &Keypair) -> ByteBuf {
     let body = codec::encode(change);
     let hash = Sha256::new().chain_update([0]).chain_update(&body).finalize();
@@ -221,7 +224,8 @@ pub fn sign_change(change: &Change, key: &Keypair) -> ByteBuf {
 
 /// Gives the current thread the lowest scheduling priority.
 pub fn lower_priority() {
-    // If this fails, the test only becomes stricter.
+    // An error is ignored. The thread then competes with the agents for CPU, which only makes the
+    // test harder to pass.
     let _ = nice(19);
 }
 

@@ -14,12 +14,12 @@ use tempfile::TempDir;
 
 use crate::Agent;
 
-/// All engines that the agent supports.
+/// The names of all VM and container engines that the agent supports.
 const ENGINES: [&str; 8] =
     ["docker", "incus", "libvirt", "lxc", "machined", "podman", "pve", "qemu"];
 
-/// Returns an agent configuration that enables only these engines, so that this machine's real ones
-/// are not used.
+/// Returns an agent configuration that enables only the given engines, at the given paths. All
+/// others are turned off, so that this machine's real engines are not used.
 pub fn engines_config(places: &[(&str, PathBuf)]) -> String {
     let line = |engine: &str| {
         let place = places.iter().find(|(named, _)| *named == engine);
@@ -31,7 +31,7 @@ pub fn engines_config(places: &[(&str, PathBuf)]) -> String {
 /// The failure mode of the mock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DockerdMode {
-    /// Works correctly.
+    /// The mock responds normally.
     #[default]
     Healthy,
     /// Never responds.
@@ -44,7 +44,8 @@ pub enum DockerdMode {
     CutEvents,
     /// Lists every container as running, as dockerd does just after a `die` event.
     StaleList,
-    /// Like [`StaleList`](Self::StaleList), until one inspect request has failed.
+    /// Lists every container as running, like [`StaleList`](Self::StaleList), until the first
+    /// inspect request. That request fails, and the mock then responds normally.
     StaleUntilInspected,
 }
 
@@ -68,7 +69,7 @@ struct State {
     mode: DockerdMode,
     is_up: bool,
     containers: BTreeMap<String, Container>,
-    /// Containers whose actions block until released.
+    /// The containers for which actions such as start and stop block until the test releases them.
     held: BTreeSet<String>,
     requests: Vec<String>,
     actions: Vec<String>,
@@ -93,13 +94,14 @@ impl Container {
 }
 
 impl Dockerd {
-    /// Starts a mock for API versions 1.12 to 1.41, with these containers running, started in this
-    /// order.
+    /// Starts a mock dockerd that supports API versions 1.12 to 1.41. The named containers are
+    /// running, and were started in the given order.
     pub fn with_containers(names: &[&str]) -> Self {
         Self::with_api_versions((12, 41), names)
     }
 
-    /// Like [`with_containers`](Self::with_containers), for this range of minor API versions.
+    /// Starts a mock dockerd like [`with_containers`](Self::with_containers), for the given range
+    /// of minor API versions.
     pub fn with_api_versions(versions: (u32, u32), names: &[&str]) -> Self {
         let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir();
         let dockerd = Self {
@@ -122,7 +124,7 @@ impl Dockerd {
         Agent::named(name).config(&engines_config(&[("docker", self.socket())]))
     }
 
-    /// Starts listening. May be called again after [`stop`](Self::stop).
+    /// Starts listening on the socket. It can be called again after [`stop`](Self::stop).
     pub fn start(&self) {
         let listener =
             UnixListener::bind(self.socket()).expect("a folder of the test takes a socket");
@@ -176,7 +178,7 @@ impl Dockerd {
         self.update(|state| state.set_state(name, to));
     }
 
-    /// Blocks or unblocks the actions on a container.
+    /// Makes requests to start, stop or otherwise act on a container block, or releases them.
     pub fn hold(&self, name: &str, is_held: bool) {
         self.update(|state| {
             state.held.remove(name);
@@ -320,7 +322,8 @@ impl State {
         self.emit_event(&id, to);
     }
 
-    /// Sends an event, split across two chunks.
+    /// Sends a container event to all subscribers. It is split across two HTTP chunks, to test the
+    /// agent's parser.
     fn emit_event(&mut self, id: &str, action: &str) {
         let line =
             json!({"Type": "container", "Action": action, "Actor": {"ID": id}}).to_string() + "\n";

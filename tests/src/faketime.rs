@@ -10,10 +10,10 @@ use crate::skip::fail_missing;
 /// The library that shifts a process's clock.
 const LIBRARY: &str = "libfaketime.so.1";
 
-/// Returns the path of the library.
+/// Returns the path of the libfaketime library.
 ///
 /// # Panics
-/// When it is not installed.
+/// If it is not installed.
 pub fn library() -> String {
     let found = Command::new("find").args(["/usr/lib", "-name", LIBRARY]).output();
     let found = found.expect("find runs").stdout;
@@ -34,8 +34,8 @@ impl Agent {
             .env("DONT_FAKE_MONOTONIC", "1")
     }
 
-    /// Sets the offset of [`Agent::with_clock`], such as `+120s` or `-1d`. It applies immediately
-    /// and survives restarts.
+    /// Sets the offset of the agent's fake wall clock (see [`Agent::with_clock`]), such as `+120s`
+    /// or `-1d`. The offset applies immediately and survives restarts.
     pub fn set_clock(&self, shift: &str) {
         let fresh = self.file("clock.new");
         fs::write(&fresh, shift).expect("a folder of the test can be written");

@@ -10,7 +10,7 @@ use crate::agent::Agent;
 use crate::netlab::Lab;
 use crate::wait::{LATER, eventually};
 
-/// The name of a fleet's cluster.
+/// The name of the cluster that a [`Fleet`] creates.
 pub const DATA_CENTER: &str = "north";
 
 /// A cluster of agents `pve-1` to `pve-N`, created by `pve-1`. Dereferences to a slice of agents.
@@ -24,12 +24,13 @@ impl Fleet {
         Self::create_from((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
     }
 
-    /// Like [`Fleet::create`], with one agent on each lab host.
+    /// Creates a cluster like [`Fleet::create`], with one agent in each network namespace of `lab`.
     pub fn create_in(lab: &Lab) -> Self {
         Self::create_from((0..lab.hosts()).map(|host| lab.agent(host)).collect())
     }
 
-    /// Like [`Fleet::create`], with these agents, which must not be running yet.
+    /// Creates a cluster like [`Fleet::create`] from the given agents, which must not be running
+    /// yet.
     pub fn create_from(agents: Vec<Agent>) -> Self {
         let fleet = Self::start_from(agents);
         fleet[0].create(DATA_CENTER);
@@ -39,8 +40,8 @@ impl Fleet {
         fleet
     }
 
-    /// Like [`Fleet::create`], with at most four kept connections per agent. All agents are then
-    /// restarted to drop the extra connections left by the joins.
+    /// Creates a cluster in which each agent keeps connections to at most four others. All agents
+    /// are restarted once, to drop the extra connections that were opened while joining.
     pub fn sparse(n: usize) -> Self {
         let agent = |i| Agent::named(&format!("pve-{i}")).config("connections = 4");
         let mut fleet = Self::create_from((1..=n).map(agent).collect());
@@ -56,7 +57,7 @@ impl Fleet {
         Self::start_from((1..=n).map(|i| Agent::named(&format!("pve-{i}"))).collect())
     }
 
-    /// Like [`Fleet::start`], with these agents.
+    /// Starts the given agents without forming a cluster, and waits until they respond.
     pub fn start_from(mut agents: Vec<Agent>) -> Self {
         agents.iter_mut().for_each(Agent::spawn);
         agents.iter_mut().for_each(Agent::wait_ready);
@@ -147,8 +148,8 @@ impl Fleet {
         self.0.remove(index)
     }
 
-    /// Checks each agent. On failure, returns the name and the observed value of each one that
-    /// failed.
+    /// Runs `check` on each agent. If it fails for any, returns their names with the values that
+    /// were observed.
     fn check_each(&self, check: impl Fn(&Agent) -> Result<(), Value>) -> Result<(), Vec<Value>> {
         let named = |agent: &Agent| check(agent).err().map(|seen| json!([agent.name(), seen]));
         let wrong: Vec<_> = self.0.iter().filter_map(named).collect();
@@ -170,7 +171,8 @@ impl DerefMut for Fleet {
     }
 }
 
-/// Sleeps until gossip has died down, ending at a random point of the probe interval.
+/// Sleeps until gossip has died down. The duration is random, so that the next step falls on a
+/// random point of the failure detector's probe interval.
 ///
 /// During gossip each agent receives many packets, so its failure would be detected sooner than
 /// usual.

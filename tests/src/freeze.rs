@@ -1,4 +1,4 @@
-//! Freezes of one second, which the failure detector must tolerate.
+//! A test helper that freezes a node for one second, which the failure detector must tolerate.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 /// Intended duration of a freeze.
 const FREEZE: Duration = Duration::from_secs(1);
 
-/// Maximum number of overlong freezes before the test fails.
+/// Maximum number of freezes that can exceed their time limit before the test fails.
 const OVERRUNS_MAX: usize = 20;
 
-/// Counts the freezes that were short enough to assert on.
+/// Counts the freezes of a node that stayed within their time limit.
 ///
-/// A busy machine can stretch a freeze until the node is rightly called down. Such a freeze proves
-/// nothing, so it is repeated.
+/// On a busy machine, a freeze can last so long that the node is correctly declared down. Such a
+/// freeze proves nothing, so it is repeated.
 #[derive(Debug)]
 pub struct Freezes {
     remaining: usize,
@@ -31,10 +31,11 @@ impl Freezes {
         self.remaining
     }
 
-    /// Calls `freeze`, and `thaw` a second later. Returns whether that stayed within the limit.
+    /// Calls `freeze`, then `thaw` a second later. Returns whether the whole freeze stayed within
+    /// the time limit.
     ///
     /// # Panics
-    /// When too many freezes have overrun.
+    /// If too many freezes have exceeded the limit.
     #[track_caller]
     pub fn run(&mut self, freeze: impl FnOnce(), thaw: impl FnOnce()) -> bool {
         let started = Instant::now();

@@ -22,7 +22,8 @@ pub struct HelperProcess {
     child: Option<Child>,
 }
 
-/// A lab host with one private directory. All other files are shared with this machine.
+/// A simulated host for the privileged helper: a network namespace and one private directory. All
+/// other files are shared with this machine.
 #[derive(Debug)]
 pub struct HelperHost {
     /// The host's network namespace.
@@ -34,12 +35,12 @@ pub struct HelperHost {
 }
 
 impl HelperProcess {
-    /// Starts a helper on the socket that `agent` expects, with `list` as its allowlist.
+    /// Starts a privileged helper on the socket that `agent` expects, with the given allowlist.
     pub fn start_for(agent: &Agent, list: &str) -> Self {
         Self::start_on(None, agent, list)
     }
 
-    /// Like [`HelperProcess::start_for`], on a lab host.
+    /// Starts a privileged helper like [`HelperProcess::start_for`], inside `host` if one is given.
     pub fn start_on(host: Option<HelperHost>, agent: &Agent, list: &str) -> Self {
         let (socket, file) = (agent.file("helper.sock"), agent.file("helper.toml"));
         let mut helper = Self { socket, config: file, host, child: None };
@@ -59,7 +60,8 @@ impl HelperProcess {
 
     /// Starts the process and waits until it listens.
     pub fn start(&mut self) {
-        // A stale socket would make the wait below succeed too early.
+        // Remove any old socket file, because readiness is detected by waiting for the socket to
+        // exist.
         let _ = fs::remove_file(&self.socket);
         let mut helper = command::peerage();
         helper.arg("helper").arg("--config").arg(&self.config).arg("--listen").arg(&self.socket);

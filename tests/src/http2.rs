@@ -66,7 +66,8 @@ pub fn abusive_requests(abuse: AbuseKind, count: u32) -> Vec<u8> {
     bytes
 }
 
-/// The methods, as indices of the static table (RFC 7541, appendix A).
+/// The HPACK encodings of the `GET` and `POST` methods, as indices into the static table (RFC 7541,
+/// appendix A).
 const GET: u8 = 0x82;
 const POST: u8 = 0x83;
 
@@ -79,8 +80,8 @@ pub fn post(path: &str) -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[]), &head].concat()
 }
 
-/// Returns the body for that POST, followed by a PING whose reply marks the end of the earlier
-/// frames.
+/// Returns the frames that complete a POST: its body, then a PING. Once the server acknowledges the
+/// PING, it has processed the body.
 pub fn body_and_ping(body: &[u8]) -> Vec<u8> {
     [frame(DATA, END_STREAM, 1, body), frame(PING, 0, 0, &[0; 8])].concat()
 }

@@ -45,8 +45,9 @@ impl ReservedPorts {
     }
 }
 
-/// Checks the kernel's socket tables. A trial bind could briefly survive in a child that another
-/// thread forks.
+/// Returns whether `port` is in use, according to `/proc/net`. It does not test by binding the
+/// port, because a child process forked by another thread could inherit that socket and keep the
+/// port busy.
 fn is_bound(protocol: &str, port: u16) -> bool {
     let suffix = format!(":{port:04X}");
     ["", "6"].iter().any(|version| {

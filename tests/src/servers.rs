@@ -89,12 +89,14 @@ impl RecordingServer {
         self.shared.is_down.store(is_down, SeqCst);
     }
 
-    /// Returns what the client sent, one entry per mail, request or text.
+    /// Returns the data that clients have sent, with one entry per mail, HTTP request or plain-text
+    /// connection.
     pub fn received(&self) -> Vec<String> {
         self.shared.received.lock().expect("no thread fails with it").clone()
     }
 
-    /// Waits for the first received entry that contains all of `words`, and returns it.
+    /// Waits for the first received entry that contains all of the given substrings, and returns
+    /// it.
     #[track_caller]
     pub fn wait_for(&self, words: &[&str]) -> String {
         let fits = |one: &String| words.iter().all(|word| one.contains(word));
@@ -107,7 +109,7 @@ impl RecordingServer {
         got.into_iter().find(fits).expect("it was just found")
     }
 
-    /// Counts the occurrences of `words` in everything received.
+    /// Counts the occurrences of a substring in everything received.
     pub fn count(&self, words: &str) -> usize {
         self.received().concat().matches(words).count()
     }

@@ -1,5 +1,5 @@
-//! Handles system tests (the second tier) that cannot run, because a dependency is missing or the
-//! machine lacks a feature.
+//! Handles system tests that cannot run because a dependency is missing or the machine lacks a
+//! feature.
 //!
 //! libtest counts a test that returns early as passed, so both cases fail by default.
 
@@ -9,7 +9,8 @@ use std::{env, thread};
 /// The variable that turns [`report_skip`] from a failure into a line of output.
 const ALLOW_SKIPS: &str = "PEERAGE_ALLOW_SKIPS";
 
-/// Fails the test for lack of something that can be installed or built.
+/// Fails the test with a message that names a missing dependency, such as a program to install or a
+/// file to build.
 #[track_caller]
 pub fn fail_missing(what: &str) -> ! {
     panic!("this test needs {what}; see docs/testing.md")

@@ -15,7 +15,7 @@ pub struct StateReport {
     pub reporter: String,
     /// The node whose state changed.
     pub subject: String,
-    /// `alive`, `suspect`, `down`, `stopped`.
+    /// The new state: `alive`, `suspect`, `down` or `stopped`.
     pub kind: String,
     /// The agent's timestamp.
     pub at: String,
@@ -32,7 +32,7 @@ impl fmt::Display for StateReport {
 /// The state changes that some agents have reported since this value was created.
 #[derive(Debug)]
 pub struct StateReports {
-    /// The last event that was read, by agent.
+    /// For each agent, the ID of the last event that was read.
     read: Vec<Option<String>>,
     all: Vec<StateReport>,
 }
@@ -46,8 +46,8 @@ impl StateReports {
         verdicts
     }
 
-    /// Reads the new events of the same agents. An agent keeps only a few thousand, so call this
-    /// often enough.
+    /// Reads the new events of `agents`, which must be the same agents as at creation. An agent
+    /// keeps only a few thousand events, so call this often enough.
     ///
     /// # Panics
     /// If an agent does not respond, or has dropped events since the last call.

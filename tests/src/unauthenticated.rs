@@ -24,9 +24,8 @@ use crate::Agent;
 /// The source address of single-source attacks. No test agent uses it.
 pub const ATTACKER_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 66));
 
-/// Number of source addresses in a distributed attack. It exceeds the agent's 256 slots for
-/// unauthenticated connections or uninvited joiners, so that one connection per address fills them
-/// all.
+/// Number of source addresses in a distributed attack. The agent has 256 slots for unauthenticated
+/// connections, so one connection from each address is enough to fill them all.
 pub const MANY_SOURCES: usize = 320;
 
 /// Minimum number of concurrent attack connections in total. `CONNECTIONS_PER_SOURCE` is the minimum per
@@ -192,7 +191,7 @@ fn source_address(n: usize) -> IpAddr {
     if n == 0 { ATTACKER_ADDRESS } else { Ipv4Addr::new(127, 66, high, low).into() }
 }
 
-/// Starts the mesh of a node with a random key that belongs to no cluster.
+/// Starts a QUIC mesh endpoint for an attacker, with a random key that belongs to no cluster.
 fn attacker_mesh(at: IpAddr) -> Mesh {
     let key = Keypair::from_seed(rand::random());
     let underlay = Underlay::bind((at, 0).into()).expect("loopback has all of 127/8");

@@ -1,4 +1,5 @@
-//! Acts as different local users on an agent's socket, including abusive ones.
+//! Helpers that connect to an agent's Unix socket as different local users, including users who
+//! abuse the socket.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -33,8 +34,8 @@ impl User {
         rustix::process::geteuid().is_root().then_some(Self(FIRST_UID + number))
     }
 
-    /// Makes the agent's socket and, for [`User::cli`], a copy of the binary accessible to all
-    /// users.
+    /// Makes the agent's socket accessible to all local users. Also places a copy of the binary
+    /// next to it, for [`User::cli`] to run.
     ///
     /// # Panics
     /// If the test's directory cannot be written.
@@ -102,7 +103,7 @@ impl User {
     }
 }
 
-/// Returns the name by which an agent calls the user who runs the tests.
+/// Returns the user name that an agent reports for the user who runs the tests.
 pub fn own_name() -> String {
     let uid = rustix::process::geteuid().as_raw();
     HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)

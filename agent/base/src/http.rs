@@ -49,8 +49,8 @@ where
     /// # Errors
     /// The server closes the connection or does not speak HTTP.
     pub async fn send(&mut self, request: Request<B>) -> hyper::Result<Response<Incoming>> {
-        // The first request is queued at once, so that a response which an overloaded server sends
-        // unasked is read as the response to it.
+        // An overloaded server can send an error response before it reads any request. The first
+        // request is therefore queued without waiting, so that such a response is matched to it.
         if std::mem::replace(&mut self.is_reused, true) {
             self.ready().await?;
         }

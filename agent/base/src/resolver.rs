@@ -82,7 +82,7 @@ struct Entry {
     last_lookup: Option<Instant>,
     /// When the name was last used.
     last_used: Instant,
-    /// Closes when the in-flight lookup ends; `None` if there is none.
+    /// A channel that closes when the running lookup ends; `None` if no lookup is running.
     in_flight: Option<watch::Receiver<()>>,
 }
 
@@ -97,14 +97,14 @@ impl Entry {
         }
     }
 
-    /// Returns whether a new lookup should start. A successful result is valid for `good_for`.
+    /// Returns whether a new lookup should start. A successful result is valid for `ttl`.
     fn is_due(&self, good_for: Duration, now: Instant) -> bool {
         let holds = if self.failure.is_some() { NEGATIVE_TTL } else { good_for };
         self.in_flight.is_none() && self.last_lookup.is_none_or(|asked| now >= asked + holds)
     }
 
-    /// Stores the result of a lookup. Known addresses keep their order: servers rotate their
-    /// records, which must not demote a working path.
+    /// Stores the result of a lookup. Addresses that were already cached keep their order, because
+    /// DNS servers rotate their records and a working address should not lose its position.
     fn record_result(&mut self, found: LookupResult) {
         let failure = match found {
             Ok(ips) => {
@@ -178,7 +178,8 @@ impl Resolver {
             return Ok(answer);
         }
         if let Some(mut in_flight) = in_flight {
-            // A closed channel also means that the lookup has ended.
+            // The result is ignored because the cache entry is read next, whether the lookup ended
+            // or timed out.
             let _ = timeout(WAIT_MAX, in_flight.changed()).await;
         }
         let names = self.names();
@@ -218,7 +219,8 @@ impl Resolver {
         self.get_or_refresh(name, UNREACHABLE_TTL);
     }
 
-    /// Returns the cached addresses and the in-flight lookup, starting one if it is due.
+    /// Returns the cached addresses of `name`, and a channel that closes when its running lookup
+    /// ends. Starts a lookup if the entry is stale.
     fn get_or_refresh(
         &self,
         name: &HostName,
@@ -227,8 +229,8 @@ impl Resolver {
         let now = Instant::now();
         let mut names = self.names();
         if !names.contains_key(name) && names.len() >= CACHE_ENTRIES_MAX {
-            // Never evict a name with an in-flight lookup: each has a task, and the cache limit
-            // bounds those too.
+            // Names with a running lookup are never evicted, so that the cache limit also bounds
+            // the number of lookup tasks.
             let idle = names.iter().filter(|(_, entry)| entry.in_flight.is_none());
             let oldest =
                 idle.min_by_key(|(_, entry)| entry.last_used).map(|(name, _)| name.clone());

@@ -41,8 +41,9 @@ pub struct AgentArgs {
     pub web: Option<String>,
 }
 
-/// The command line of `peerage agent`, parsed without the other commands. Their clap definitions
-/// are half a megabyte of code, which would stay resident in the agent.
+/// A minimal parser for the command line of `peerage agent`. The full parser is avoided because the
+/// clap definitions of all commands are half a megabyte of code, which would stay in the agent's
+/// memory.
 #[derive(Debug, Parser)]
 #[command(disable_help_flag = true)]
 pub(super) struct AgentCommandLine {
@@ -53,8 +54,8 @@ pub(super) struct AgentCommandLine {
 }
 
 impl AgentCommandLine {
-    /// Returns `None` for other commands, usage errors and help, which
-    /// [`CommandLine`](super::CommandLine) handles.
+    /// Parses the arguments of `peerage agent`. Returns `None` for other commands, usage errors and
+    /// help, which [`CommandLine`](super::CommandLine) handles.
     pub(super) fn read(arguments: &[OsString]) -> Option<Self> {
         let from_command = arguments.get(1..)?;
         from_command.first().filter(|command| *command == "agent")?;

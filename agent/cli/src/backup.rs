@@ -1,4 +1,4 @@
-//! `peerage backup`.
+//! The `peerage backup` command, which saves a node's cluster data to a file.
 
 use std::fs;
 use std::io::{BufWriter, Write as _};
@@ -42,7 +42,8 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
     let caught = |kind| signal(kind).map_err(|error| write_error(&error));
     let mut interrupt = caught(SignalKind::interrupt())?;
     let mut terminate = caught(SignalKind::terminate())?;
-    // Temporary files are created readable by the owner only.
+    // The temporary file is created with owner-only permissions, so other users cannot read the
+    // backup.
     let partial = NamedTempFile::with_prefix_in(".peerage-", folder);
     let mut partial = partial.map_err(|error| write_error(&error))?;
     let request = MakeBackup { with_identity };
@@ -67,7 +68,7 @@ pub(super) async fn backup(args: BackupArgs, client: &Client, console: &mut Cons
     };
     kept.map_err(|error| write_error(&error.error))?;
     if let Ok(folder) = fs::File::open(folder) {
-        // Not every file system supports syncing a directory.
+        // Errors are ignored, because not every file system supports syncing a directory.
         let _ = folder.sync_all();
     }
     if console.wants_json() {

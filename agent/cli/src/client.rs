@@ -24,7 +24,7 @@ use super::offline::Backups;
 use super::peer_process::{AgentPeerProcess, HANGING_HINT, invalid_response_error};
 use super::sse::Subscription;
 
-/// Maximum size of a response, in bytes. Far above the size of all settings of a cluster.
+/// Maximum size of a response, in bytes. It is much larger than all settings of a cluster together.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// Timeout for the agent to accept a connection, and the retry interval.
@@ -89,7 +89,8 @@ impl Client {
         serde_json::from_slice(&body).map_err(|error| invalid_response_error(&error))
     }
 
-    /// Returns the response as JSON. Not generic, so that it is compiled once for all operations.
+    /// Sends an operation that is already serialized, and returns the JSON response body. This
+    /// function is not generic, so that it is compiled only once for all operations.
     async fn call_untyped(
         &self,
         fields: serde_json::Result<Value>,
@@ -227,7 +228,8 @@ fn encode_error(error: &dyn std::fmt::Display) -> ApiError {
     ApiError::new(ErrorCode::BadRequest, format!("cannot build the request: {error}"))
 }
 
-/// Builds the HTTP request with these fields, addressed to `node` or else to the agent itself.
+/// Builds the HTTP request for an operation from its serialized fields. If `node` is set, the
+/// request asks the agent to forward it to that node.
 fn request(
     fields: Value,
     outline: Outline,
@@ -385,7 +387,8 @@ mod tests {
         }
         assert_eq!(stream.last_event_id(), Some("7-1"));
 
-        // No more data arrives from here on, so let the clock auto-advance.
+        // The server sends nothing more, so pause tokio's clock to reach the timeouts without
+        // waiting.
         tokio::time::pause();
         let began = Instant::now();
         let broken = stream.next().await.unwrap_err();

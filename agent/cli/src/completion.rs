@@ -1,5 +1,5 @@
-//! Shell completion. clap completes commands and options; this module adds the paths, fields and
-//! nodes that the agent knows.
+//! Shell completion. clap completes commands and options. This module adds settings paths, field
+//! names and node names, which it fetches from the agent.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -21,7 +21,8 @@ use super::{Client, CommandLine};
 /// Timeout for a completion request to the agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The agent's socket. A static, because completers cannot be given arguments.
+/// The path of the agent's socket. It is a static because clap's completion callbacks cannot be
+/// given arguments.
 static SOCKET: OnceLock<PathBuf> = OnceLock::new();
 
 /// If the shell requested completions, prints them and exits the process. Otherwise does nothing.
@@ -70,7 +71,7 @@ pub(super) fn fields() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| candidates(fields_of_document().into_iter(), current))
 }
 
-/// Like [`fields`], with `=` appended.
+/// Completes the field names of the document named earlier on the command line, with `=` appended.
 pub(super) fn assignments() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         let fields = fields_of_document().into_iter();
@@ -78,7 +79,7 @@ pub(super) fn assignments() -> ArgValueCompleter {
     })
 }
 
-/// Completes the fields of all types of a section, with `=` appended.
+/// Completes the field names of every document type in a settings section, with `=` appended.
 pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
         let sections =
@@ -90,7 +91,7 @@ pub(super) fn assignments_of(section: &'static str) -> ArgValueCompleter {
     })
 }
 
-/// Completes the types of a section.
+/// Completes the names of the document types that a settings section allows.
 pub(super) fn types_of(section: &'static str) -> ArgValueCompleter {
     names(move || {
         let sections = query_agent(&ListSections { section: section.to_owned() })?.into_iter();
@@ -133,7 +134,8 @@ fn names(all: impl Fn() -> Option<Vec<String>> + Send + Sync + 'static) -> ArgVa
     })
 }
 
-/// Returns the fields that the document has or that its section defines.
+/// Returns the name and description of each field of the document named on the command line. The
+/// fields come from the schema of its section, or from the document itself if there is no schema.
 fn fields_of_document() -> BTreeSet<(String, String)> {
     let words: Vec<String> =
         env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();

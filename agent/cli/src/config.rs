@@ -1,4 +1,4 @@
-//! `peerage config show`.
+//! The `peerage config show` command, which prints the agent's configuration.
 
 use std::path::PathBuf;
 
@@ -32,7 +32,8 @@ pub struct Setting {
     pub source: String,
 }
 
-/// Prints the values, or the error.
+/// Prints the configuration values with their sources, or the error from loading them. Returns the
+/// exit code.
 pub fn show(settings: Result<Vec<Setting>, ApiError>, console: &mut Console) -> Exit {
     let shown = settings.map_err(Into::into).and_then(|settings| {
         if console.wants_json() {

@@ -1,5 +1,5 @@
-//! Diagnoses a failure to connect to the agent's socket. `connect` distinguishes only four errors,
-//! but there are eight different remedies.
+//! Diagnoses a failure to connect to the agent's socket. The errno of `connect` does not identify
+//! the cause well enough to suggest a remedy, so this module also inspects the path.
 
 use std::fs;
 use std::io;
@@ -10,34 +10,35 @@ use peerage_api::{ApiError, ErrorCode, SOCKET_PATH_BYTES_MAX};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
-/// The hint if no agent is running.
+/// The hint to print when no agent is running.
 const START_HINT: &str = "start it with `systemctl start peerage` or `peerage agent`; if it uses \
                      another socket, name it with --socket or PEERAGE_SOCKET";
 
-/// The hint if the path cannot be an agent's socket.
+/// The hint to print when the path cannot be an agent's socket.
 const WRONG_PATH_HINT: &str = "name the agent's socket with --socket or PEERAGE_SOCKET; `peerage config show` shows the \
      configured path";
 
 /// Why a client cannot connect to the agent.
 #[derive(Debug, PartialEq, Eq)]
 enum ConnectFailure {
-    /// The path exceeds the kernel's limit.
+    /// The socket path is longer than the kernel allows. Holds its length in bytes.
     TooLong(usize),
-    /// This directory does not exist.
+    /// A directory on the socket's path does not exist.
     NoDirectory(PathBuf),
-    /// This path component is not a directory.
+    /// A component of the socket's path is not a directory.
     NotADirectory(PathBuf),
-    /// The user may not enter this directory.
+    /// The user lacks permission to enter a directory on the socket's path.
     NoAccess(PathBuf),
     /// The directory exists, but the socket does not.
     NoSocket,
     /// A dangling or circular symbolic link.
     BrokenLink,
-    /// The path is something else: "a directory", "a file".
+    /// The path exists but is not a stream socket. Holds a description of what it is, such as "a
+    /// directory".
     NotASocket(&'static str),
-    /// A socket that this user may not write to.
+    /// The user lacks write permission on the socket.
     NotAllowed,
-    /// A socket without a listener.
+    /// The socket file exists, but no process is listening on it.
     Stale,
     /// The agent's accept queue is full.
     QueueFull,
@@ -127,7 +128,7 @@ fn diagnose(socket: &Path, error: &io::Error) -> ConnectFailure {
     match fs::metadata(socket) {
         Ok(found) if found.is_dir() => ConnectFailure::NotASocket("a directory"),
         Ok(found) if !found.file_type().is_socket() => ConnectFailure::NotASocket("a file"),
-        // A datagram socket, such as that of a log daemon.
+        // `EPROTOTYPE` means that the path is a datagram socket, such as that of a log daemon.
         Ok(_) if errno == Some(Errno::PROTOTYPE) => {
             ConnectFailure::NotASocket("another kind of socket")
         }

@@ -15,13 +15,13 @@ use super::qr::TerminalQr;
 use super::table::Table;
 use super::text::printable;
 
-/// Delay before a command shows that it is waiting.
+/// Delay before a waiting command starts to show its progress line.
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Refresh interval of the progress line.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
-/// Moves the cursor to the start of the line, and clears the line.
+/// The ANSI sequence that moves the cursor to the start of the line and clears the line.
 const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// The exit code that shells report for a process ended by Ctrl-C.
@@ -33,11 +33,11 @@ pub struct Console {
     out: Box<dyn Write>,
     err: Box<dyn Write>,
     input: Box<dyn BufRead>,
-    /// Which of the three streams are terminals.
+    /// Which of stdin, stdout and stderr are terminals.
     terminal: Terminal,
 }
 
-/// Which of a command's three streams is a terminal.
+/// Records which of stdin, stdout and stderr are terminals.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Terminal {
     /// Whether stdout is a terminal.
@@ -140,7 +140,7 @@ impl Console {
         let _ = writeln!(self.err, "peerage: {}", printable(&text.to_string()));
     }
 
-    /// Prints a picture to stderr, even with `--json`, and warns if the terminal is too small for
+    /// Prints a QR code to stderr, even with `--json`, and warns if the terminal is too small for
     /// it.
     pub(super) fn show_picture(&mut self, picture: &TerminalQr) {
         let _ = writeln!(self.err, "{picture}");
@@ -165,7 +165,8 @@ impl Console {
         Ok(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
-    /// Prints what would be lost and asks the user to type `name`, which nobody does out of habit.
+    /// Prints the error that describes what would be lost, and asks the user to confirm by typing
+    /// `name`. Unlike `y`, a name is not typed out of habit.
     pub(super) fn confirm_by_name(
         &mut self,
         loss: &ApiError,
@@ -192,7 +193,8 @@ impl Console {
         hidden.local_modes.remove(LocalModes::ECHO);
         restore_on_interrupt(before.clone());
         tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(io::Error::from)?;
-        // Prompt only now: input typed earlier would have been echoed and then discarded.
+        // Show the prompt only after echo is off. Otherwise the start of the secret could be echoed
+        // and then discarded by the flush.
         write!(self.err, "{question}: ")?;
         self.err.flush()?;
         let answer = self.read_line();
@@ -217,7 +219,8 @@ impl Console {
         Ok(text)
     }
 
-    /// Awaits `work`. On a terminal, shows `doing` and the elapsed time after a second.
+    /// Awaits `work`. If it takes more than a second and stderr is a terminal, shows a progress
+    /// line with `activity` and the elapsed time.
     pub(super) async fn with_progress<T>(
         &mut self,
         doing: &str,
@@ -267,7 +270,8 @@ impl Console {
         self.finish(printed)
     }
 
-    /// Like [`finish`](Self::finish), for a command that does not use an agent.
+    /// Prints the error of a command that does not use an agent, if there is one, and returns the
+    /// exit code.
     pub fn end_of(&mut self, outcome: Result<(), ApiError>) -> Exit {
         self.finish(outcome.map_err(CliError::Failed))
     }

@@ -1,4 +1,4 @@
-//! `peerage create`.
+//! The `peerage create` command, which creates a cluster with this node as its first member.
 
 use clap::Args;
 use peerage_api::node::CreateDataCenter;
@@ -10,8 +10,8 @@ use super::{CliResult, Client, Console};
 pub struct CreateArgs {
     /// The name of the cluster
     name: String,
-    /// Allow other local users of the hosts only `status` and `members`, not settings, users or
-    /// sessions
+    /// Restrict unprivileged local users of the hosts to `status` and `members`, so that they
+    /// cannot read settings, users or sessions
     #[arg(long)]
     private: bool,
 }

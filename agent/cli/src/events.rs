@@ -1,4 +1,4 @@
-//! `peerage events`.
+//! The `peerage events` command, which prints the event log.
 
 use clap::Args;
 use peerage_api::events::{Event, FollowEvents};

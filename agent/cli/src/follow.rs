@@ -1,4 +1,5 @@
-//! Follows a stream: reconnects when the agent was unavailable, and handles gaps.
+//! Follows a server-sent event stream from the agent. Reconnects if the agent becomes unavailable,
+//! and reports gaps (missed items).
 
 use std::time::Duration;
 
@@ -16,11 +17,11 @@ const RETRY_EVERY: Duration = Duration::from_millis(500);
 /// Total time to keep retrying an unreachable agent.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
-/// How to handle a gap in a stream.
+/// The option that selects what to do when items of a stream were missed.
 #[derive(Debug, Args)]
 pub(super) struct GapArgs {
-    /// If items were missed because this reader was too slow or the agent restarted: exit with 1,
-    /// or report it and continue [default: stop; on a terminal: continue]
+    /// What to do if items were missed because this command read too slowly or the agent restarted:
+    /// exit with code 1, or report it and continue [default: stop; on a terminal: continue]
     #[arg(long, value_name = "stop|continue", hide_possible_values = true)]
     on_gap: Option<OnGap>,
 }
@@ -32,7 +33,8 @@ enum OnGap {
 }
 
 impl GapArgs {
-    /// Reports a gap (as a stream item with `--json`), and fails unless the command is to continue.
+    /// Reports that stream items were missed. Returns an error unless `--on-gap` or its default
+    /// says to continue. With `--json`, the gap is printed as a stream item.
     fn report_gap(&self, gap: Gap, console: &mut Console) -> CliResult {
         let by_default = if console.stdout_is_terminal() { OnGap::Continue } else { OnGap::Stop };
         let stops = self.on_gap.unwrap_or(by_default) == OnGap::Stop;
@@ -50,7 +52,8 @@ impl GapArgs {
     }
 }
 
-/// Prints the items of a stream until it ends. A returned error may be transient.
+/// Prints the items of a stream until it ends. The caller can retry if the returned error is
+/// transient.
 pub(super) async fn print_all<T: Item>(
     items: &mut Subscription<T>,
     print: &impl Fn(&T, &mut Console) -> Result<(), CliError>,

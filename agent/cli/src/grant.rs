@@ -17,9 +17,9 @@ pub enum GrantCommand {
     List,
     /// Remove a grant
     Remove {
-        /// Its id, the first eight digits of the id, or a name such as default:others
+        /// The grant's id, the first eight digits of the id, or a name such as default:others
         id: String,
-        /// Remove it only as a trial: after this time, such as 60s, it is restored automatically
+        /// Suspend the grant for this time, such as 60s, after which it is restored automatically
         /// [default: remove it permanently]
         #[arg(long = "for", value_name = "SPAN")]
         lasts: Option<Span>,
@@ -44,7 +44,7 @@ pub struct AddArgs {
     /// Expire after this time, such as 2h [default: never]
     #[arg(long, value_name = "SPAN")]
     until: Option<Span>,
-    /// A comment on why it is granted
+    /// The reason for the grant, stored as a comment
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Deny the role's privileges on the path, overriding all other grants
@@ -88,7 +88,8 @@ fn warn_about_default(grant: &Grant, console: &mut Console) {
         "local:others" => "Auditor",
         _ => return,
     };
-    // A grant that expires or does not propagate also gives less than the default.
+    // The grant matches the default permissions only if it has the same role, never expires and
+    // propagates to subpaths.
     let is_as_much = grant.role == role && grant.until.is_none() && grant.propagate;
     if grant.path == "/" && !grant.forbid && !is_as_much {
         console.info(format_args!(

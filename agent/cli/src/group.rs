@@ -1,4 +1,4 @@
-//! `peerage group` and `peerage role`.
+//! The `peerage group` and `peerage role` commands, which manage user groups and roles.
 
 use clap::Subcommand;
 use peerage_api::access::{
@@ -17,7 +17,7 @@ pub enum GroupCommand {
     Add {
         /// The group's name
         name: String,
-        /// Add it to this group; may be repeated
+        /// Make the new group a member of this parent group; may be repeated
         #[arg(long, value_name = "GROUP")]
         group: Vec<String>,
         /// A comment
@@ -30,16 +30,16 @@ pub enum GroupCommand {
     Set {
         /// The group's name or id
         group: String,
-        /// Its new name
+        /// The group's new name
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         /// A comment; an empty string removes it
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
-        /// Add it to this group; may be repeated
+        /// Add the group to this parent group; may be repeated
         #[arg(long, visible_alias = "group", value_name = "GROUP")]
         join: Vec<String>,
-        /// Remove it from this group; may be repeated
+        /// Remove the group from this parent group; may be repeated
         #[arg(long, value_name = "GROUP")]
         quit: Vec<String>,
     },
@@ -112,7 +112,8 @@ fn print_group_result(group: &Group, what: &str, console: &mut Console) -> CliRe
     Ok(())
 }
 
-/// Prints what was removed, and how many grants and tokens were removed with it.
+/// Prints the name of the removed user, group or role, and how many grants and tokens were removed
+/// with it.
 pub(super) fn print_removed(gone: &Gone, what: &str, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(gone);
@@ -133,7 +134,7 @@ pub enum RoleCommand {
     Add {
         /// The role's name
         name: String,
-        /// Its privileges, such as settings.audit; `peerage role list` shows all
+        /// The role's privileges, such as settings.audit; `peerage role list` shows all
         #[arg(required = true)]
         rights: Vec<String>,
         /// A comment
@@ -148,7 +149,7 @@ pub enum RoleCommand {
         role: String,
         /// The complete new list of privileges; if omitted, they stay unchanged
         rights: Vec<String>,
-        /// Its new name
+        /// The role's new name
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         /// A comment; an empty string removes it

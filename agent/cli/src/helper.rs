@@ -11,8 +11,8 @@ pub struct HelperArgs {
     /// The allowlist of directories and commands [default: /etc/peerage/helper.toml]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Without systemd: listen on this socket, which `helper` in the agent's configuration must
-    /// name
+    /// Listen on this socket, for hosts without systemd; set `helper` in the agent's configuration
+    /// to the same path
     #[arg(long, value_name = "FILE")]
     pub listen: Option<PathBuf>,
 }

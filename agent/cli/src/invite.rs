@@ -14,22 +14,23 @@ use super::{CliResult, Client, Console};
 pub struct InviteArgs {
     #[command(subcommand)]
     command: Option<InviteCommand>,
-    /// How long it is valid, such as 90s, 15m, 24h or 7d [default: 24h]
+    /// How long the invitation is valid, such as 90s, 15m, 24h or 7d [default: 24h]
     #[arg(long, value_name = "SPAN")]
     ttl: Option<Span>,
-    /// How many nodes may join with it; anyone who sees it can join while uses are left
+    /// How many nodes can join with the invitation; anyone who sees it can join until it is used up
     #[arg(long, value_name = "N|any", default_value_t)]
     uses: Uses,
     /// Allowed node names, with * and ? [default: any name]
     #[arg(long, value_name = "GLOB")]
     node_name: Option<String>,
-    /// Only this node may admit, so that --uses is enforced even during a partition
+    /// Let only this node accept joins with the invitation, so that --uses is enforced even during
+    /// a network partition
     #[arg(long)]
     strict: bool,
-    /// Leave the secret out of the string and print it as a separate password
+    /// Leave the secret out of the Join Information and print it as a separate password
     #[arg(long)]
     no_secret: bool,
-    /// Also show the string as a QR code, on stderr
+    /// Also show the Join Information as a QR code, on stderr
     #[arg(long)]
     qr: bool,
 }
@@ -40,7 +41,7 @@ enum InviteCommand {
     List,
     /// Revoke an invitation
     Revoke {
-        /// Its id or id prefix
+        /// The invitation's id or id prefix
         id: String,
     },
 }

@@ -1,4 +1,4 @@
-//! `peerage join`.
+//! The `peerage join` command, which adds this node to an existing cluster.
 
 use std::path::PathBuf;
 
@@ -26,7 +26,7 @@ pub struct JoinArgs {
     /// The name of this node in the cluster [default: its current name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Replace an offline member that has the same name, which removes that member; for a
+    /// Remove the offline member that has the same name and take its place; use this for a
     /// reinstalled host
     #[arg(long)]
     replace: bool,
@@ -50,7 +50,8 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
     {
         return Err(ApiError::new(ErrorCode::Refused, "not joined: you said no").into());
     }
-    // An existing member only reconnects, which needs no secret.
+    // No password is needed if the token contains the secret, or if this node is already a member
+    // and only reconnects.
     let password = match inspection.secret || inspection.already {
         true => None,
         false => Some(read_password(console)?),
@@ -81,7 +82,7 @@ pub(super) async fn join(args: JoinArgs, client: &Client, console: &mut Console)
     Ok(())
 }
 
-/// Prints the checks, and fails if one of them failed.
+/// Prints the results of `join --check`, and returns an error if any check failed.
 fn print_checks(checked: &JoinChecks, console: &mut Console) -> CliResult {
     if console.wants_json() {
         console.json(checked)?;

@@ -1,4 +1,4 @@
-//! `peerage leave`.
+//! The `peerage leave` command, which takes this node out of its cluster.
 
 use clap::Args;
 use peerage_api::node::{GetStatus, Leave};

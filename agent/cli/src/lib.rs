@@ -72,7 +72,7 @@ const QUICK_START: &str = "  peerage create NAME     Create Cluster, on the firs
   peerage invite          print the Join Information, on any node
   peerage join            Join Cluster, on each other host";
 
-/// Display order that places global options after a command's own.
+/// A high clap display order, so that the help lists global options after a command's own options.
 const GLOBAL_OPTION_ORDER: usize = 1000;
 
 const ABOUT: &str = "peerage joins Linux hosts into one cluster, without a master.";
@@ -120,7 +120,8 @@ pub enum Command {
     Inspect(inspect::InspectArgs),
     /// Join a cluster with its Join Information
     Join(join::JoinArgs),
-    /// Reconnect to lost members, with Join Information from one of them
+    /// Reconnect to members that this node can no longer find, using Join Information from one of
+    /// them
     #[command(name = "reconnect", alias = "meet")]
     Meet(reconnect::ReconnectArgs),
     /// Show the status of this node
@@ -136,7 +137,7 @@ pub enum Command {
     Guest(guests::guest::GuestCommand),
     /// Find the node or the guest that has an address or a name
     WhoHas(guests::list::WhoHasArgs),
-    /// Start or end the maintenance of a node, and tag nodes
+    /// Put a node into maintenance or take it out again, and edit node tags
     #[command(subcommand)]
     Node(guests::node::NodeCommand),
     /// Print the hosts with their addresses, for other tools such as Ansible
@@ -313,7 +314,7 @@ pub async fn run(
     console.finish(outcome)
 }
 
-/// Prints the quick-start text.
+/// Prints the quick-start text, which lists the commands that set up a cluster.
 pub fn print_quick_start(console: &mut Console) -> Exit {
     let shown =
         console.line(&format!("{ABOUT}\n\n{QUICK_START}\n\nSee peerage --help for all commands."));

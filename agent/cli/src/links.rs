@@ -1,4 +1,5 @@
-//! `peerage links`.
+//! The `peerage links` command, which shows and sets the addresses (links) at which nodes are
+//! reached.
 
 use clap::{Args, Subcommand};
 use peerage_api::Span;
@@ -18,7 +19,7 @@ use super::{CliResult, Client, Console};
 pub struct LinksArgs {
     #[command(subcommand)]
     command: Option<LinksCommand>,
-    /// Only this member: its name, id or id prefix
+    /// Show only the links of this member: its name, id or id prefix
     node: Option<String>,
 }
 
@@ -36,7 +37,7 @@ enum LinksCommand {
         #[arg(long = "for", value_name = "SPAN")]
         lasts: Option<Span>,
     },
-    /// Keep the links that are on trial
+    /// Keep the links set with `peerage links set --for`, so that they are not reverted
     Confirm,
     /// Reset to the links in the configuration file, or else to the host's interfaces
     Auto,
@@ -110,8 +111,9 @@ fn show_node(links: &PeerLinks, console: &mut Console) -> CliResult {
         return console.json(links);
     }
     console.table(&node_links_table(links))?;
-    // A peer that connected from behind NAT or from another port is seen at none of its links. A
-    // DNS name appears as its resolved address.
+    // The address in use can be missing from the table: the peer connected from behind NAT or from
+    // another port, or its link is a DNS name that was resolved. Print the address separately in
+    // that case.
     let listed =
         |used: &&String| links.addresses.iter().chain(&links.seen_at).any(|at| at == *used);
     if let Some(address) = links.address.as_ref().filter(|used| !listed(used)) {

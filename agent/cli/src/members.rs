@@ -1,4 +1,5 @@
-//! `peerage members`, `peerage rename` and `peerage remove`.
+//! The commands that list, rename and remove cluster members: `peerage members`, `rename` and
+//! `remove`.
 
 use std::time::Duration;
 
@@ -21,8 +22,9 @@ use super::table::Table;
 use super::text::{NOT_MEASURED, UNKNOWN, count, or_unknown, short};
 use super::{CliResult, Client, Console};
 
-/// Polling intervals of `--watch` without events. On a terminal, ages and latencies must stay
-/// fresh. Otherwise polling catches changes that cause no event, such as a member's clock offset.
+/// Intervals at which `--watch` polls when no event arrives. On a terminal, polling keeps ages and
+/// latencies current. In a pipe, it detects changes that cause no event, such as a member's clock
+/// offset.
 const REFRESH_TERMINAL: Duration = Duration::from_secs(2);
 const REFRESH_PIPED: Duration = Duration::from_secs(10);
 
@@ -50,13 +52,14 @@ pub struct MembersArgs {
 
 #[derive(Debug, Subcommand)]
 enum MembersCommand {
-    /// Accept a member that joined beyond the uses of its invitation, so that it may admit others
+    /// Accept a member that joined after its invitation was already used up, so that it can admit
+    /// other nodes
     Accept {
         /// The member's name, id or id prefix
         #[arg(add = nodes())]
         node: String,
     },
-    /// Confirm the permanent removal of a member that another node requested
+    /// Confirm another node's request to remove a member permanently
     Confirm {
         /// The member's name, id or id prefix
         #[arg(add = nodes())]
@@ -96,8 +99,8 @@ pub(super) async fn members(
     console.table(&table(&members))
 }
 
-/// Parses a member filter. Every term needs a key, so that a misspelt subcommand is not taken for a
-/// filter.
+/// Parses a member filter. Every term must have the form `key:value`, so that a misspelt subcommand
+/// is not mistaken for a filter.
 pub(super) fn parse_target(words: &[String]) -> Result<Target, ApiError> {
     let text = words.join(" ");
     match Target::of_nodes(&text) {
@@ -154,7 +157,8 @@ fn path(member: &Member) -> String {
     words.join(" ")
 }
 
-/// Prints the list again whenever it changes, not counting ages and latencies.
+/// Prints the member list again whenever it changes. Changes to ages and latencies alone do not
+/// count.
 async fn watch(
     mut members: Vec<Member>,
     target: &Target,
@@ -162,7 +166,8 @@ async fn watch(
     console: &mut Console,
 ) -> CliResult {
     let mut shown = None;
-    // On a terminal, redraw as the ages grow. For a program, print only changes.
+    // On a terminal, redraw periodically so that the ages stay current. Otherwise print only when
+    // something changed.
     let ages_too = console.stdout_is_terminal() && !console.wants_json();
     let refresh = if ages_too { REFRESH_TERMINAL } else { REFRESH_PIPED };
     let mut trigger = RefreshTrigger::default();
@@ -210,7 +215,7 @@ impl RefreshTrigger {
         }
     }
 
-    /// Opens the stream unless it is open. Returns `false` on failure.
+    /// Opens the event stream unless it is already open. Returns `false` on failure.
     async fn open(&mut self, client: &Client) -> bool {
         if self.events.is_none() {
             if self.ended {
@@ -221,8 +226,9 @@ impl RefreshTrigger {
             match client.follow(&from).await {
                 Ok(events) => self.events = Some(events),
                 Err(_) => {
-                    // A restarted agent does not know this event id. Start over; the list has the
-                    // current state.
+                    // The agent might have restarted and no longer know the last event id, so
+                    // reopen the stream without it. Missed events do not matter, because the whole
+                    // list is fetched again.
                     self.last = None;
                     return false;
                 }
@@ -235,7 +241,7 @@ impl RefreshTrigger {
     async fn next(&mut self) -> bool {
         let Some(events) = &mut self.events else { return false };
         match events.next().await {
-            // A gap triggers a refresh like any event.
+            // A gap (missed events) triggers a refresh just as an event does.
             Ok(Some(_)) => {
                 self.last = events.last_event_id().map(str::to_owned);
                 true
@@ -248,7 +254,7 @@ impl RefreshTrigger {
     }
 }
 
-/// Returns the fields whose changes cause the list to be printed again.
+/// Returns the member fields that `--watch` compares to decide whether to print the list again.
 fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
         let Member { id, name, state, path, link, version, tags, .. } = member.clone();
@@ -298,7 +304,7 @@ pub struct RemoveArgs {
     /// The member's name, id or id prefix
     #[arg(add = nodes())]
     node: String,
-    /// Remove it even if this node reaches fewer than half of the members, counting itself
+    /// Remove the member even if this node reaches fewer than half of the members, counting itself
     #[arg(long)]
     force: bool,
     /// Do not ask for confirmation
@@ -313,7 +319,8 @@ pub(super) async fn remove(args: RemoveArgs, client: &Client, console: &mut Cons
     let request = RemoveMember { node: args.node, force: args.force, confirm: false };
     let removed = console.with_progress("removing", client.call(&request)).await?;
     print_removed(&removed, console)?;
-    // The node is already removed, so ignore a failure to list the secrets.
+    // An error in listing the secrets that the node knew is ignored, because the removal has
+    // already succeeded.
     let exposed = client.call(&ListExposed {}).await.unwrap_or_default();
     let known = exposed.iter().filter(|one| one.known_to.contains(&removed.name)).count();
     if known > 0 {

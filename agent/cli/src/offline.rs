@@ -6,12 +6,13 @@ use peerage_api::backup::BackupContents;
 use peerage_api::{ApiError, Outline};
 use serde_json::Value;
 
-/// Functions that read backups. They are injected, because the backup format belongs to the agent
-/// and the CLI knows only API responses.
+/// Functions that read backup files. The caller supplies them, because the backup format is defined
+/// in the agent crate, on which the CLI does not depend.
 #[derive(Debug, Clone, Copy)]
 pub struct Backups {
     /// Returns a summary of the backup at a path.
     pub look: fn(&Path) -> Result<BackupContents, ApiError>,
-    /// Runs an API operation with these fields against the backup at a path.
+    /// Runs an API operation, given by its outline and its JSON fields, against the backup file at
+    /// a path.
     pub ask: fn(&Path, Outline, Value) -> Result<Value, ApiError>,
 }

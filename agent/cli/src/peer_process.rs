@@ -6,16 +6,16 @@ use std::time::Duration;
 use peerage_api::{ApiError, ErrorCode};
 use tokio::net::UnixStream;
 
-/// The hint for an agent that hangs.
+/// The hint to print when the agent does not respond.
 pub(super) const HANGING_HINT: &str = "it may be stopped (`kill -CONT`) or waiting for its disk; its unit restarts it after a \
      minute, `systemctl restart peerage` does so at once";
 
 /// The agent process at the other end of the socket.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AgentPeerProcess {
-    /// The listening process, if the kernel reports it.
+    /// The agent's process id, if the kernel reports it.
     pid: Option<i32>,
-    /// Whether the request changes state.
+    /// Whether the request is a write, which might have been applied even if it timed out.
     writes: bool,
 }
 

@@ -9,10 +9,11 @@ use std::fmt;
 use peerage_api::{ApiError, ErrorCode};
 use qrcode::{Color, EcLevel, QrCode};
 
-/// The quiet zone around the code, in modules.
+/// Width of the blank border (quiet zone) around the QR code, in modules (QR pixels).
 const MARGIN: usize = 4;
 
-/// Forces black on white, because not every scanner reads an inverted code.
+/// The ANSI sequence for black on white. The colours are forced because some scanners cannot read
+/// an inverted QR code.
 const BLACK_ON_WHITE: &str = "\x1b[30;107m";
 const RESET_COLOURS: &str = "\x1b[0m";
 
@@ -22,7 +23,7 @@ pub(super) struct TerminalQr {
 }
 
 impl TerminalQr {
-    /// Encodes a string.
+    /// Encodes a string as a QR code.
     ///
     /// # Errors
     /// If the string exceeds the 2,953 bytes of the largest code.
@@ -45,7 +46,8 @@ impl TerminalQr {
         self.columns().div_ceil(2)
     }
 
-    /// Returns whether a module is dark. The coordinates include the margin.
+    /// Returns whether the QR module (pixel) at these coordinates is dark. The coordinates include
+    /// the margin.
     fn is_dark(&self, x: usize, y: usize) -> bool {
         let inside = |at: usize| at.checked_sub(MARGIN).filter(|at| *at < self.code.width());
         let dark = |(x, y)| self.code[(x, y)] == Color::Dark;

@@ -1,4 +1,4 @@
-//! `peerage reachability`.
+//! The `peerage reachability` command, which shows which nodes can reach each other.
 
 use std::num::NonZeroU32;
 
@@ -13,13 +13,13 @@ use super::{CliResult, Client, Console};
 /// Show which nodes reach each other.
 #[derive(Debug, Args)]
 pub struct ReachabilityArgs {
-    /// Start after the node with this name
+    /// List only the nodes that come after this name, to page through a large cluster
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
     /// The number of nodes to query, at most 48
     #[arg(long, value_name = "N", default_value = "16")]
     limit: NonZeroU32,
-    /// First connect the nodes that have no connection to each other
+    /// Before reporting, open connections between nodes that are not yet connected to each other
     #[arg(long)]
     measure: bool,
 }

@@ -1,4 +1,5 @@
-//! `peerage reconnect`.
+//! The `peerage reconnect` command, which restores contact with members that this node can no
+//! longer find.
 
 use std::path::PathBuf;
 
@@ -11,8 +12,8 @@ use super::{CliResult, Client, Console};
 /// Reconnect to members that this node can no longer find, using Join Information from one of them.
 #[derive(Debug, Args)]
 pub struct ReconnectArgs {
-    /// Join Information from `peerage invite` on one of those members, even if expired or used
-    /// up; - reads it from stdin; if omitted, you are prompted for it
+    /// Join Information from `peerage invite` on one of the unreachable members, even if expired or
+    /// used up; - reads it from stdin; if omitted, you are prompted for it
     #[arg(conflicts_with = "file")]
     token: Option<String>,
     /// Read the Join Information from this file

@@ -1,4 +1,4 @@
-//! `peerage reset --identity`.
+//! The `peerage reset --identity` command, which gives this host a new node identity.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,13 +15,14 @@ use super::{CliResult, Client, Console};
 const START_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Give this host a new identity, after its disk was cloned or it was removed.
+/// Give this host a new identity, after its disk was cloned or it was removed from its cluster.
 #[derive(Debug, Args)]
 pub struct ResetArgs {
     /// Generate a new key: this host becomes a new node and has to join again
     #[arg(long, required = true)]
     identity: bool,
-    /// The data directory of a stopped agent; root acts as the directory's owner
+    /// The data directory to reset if the agent is stopped; when run as root, the command acts as
+    /// the directory's owner
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Do not ask for confirmation
@@ -56,7 +57,8 @@ pub(super) async fn reset(args: ResetArgs, client: &Client, console: &mut Consol
     Ok(())
 }
 
-/// Resets the data directory of a stopped agent by calling `act`.
+/// Asks for confirmation, then calls `act` to reset the identity in the data directory of a stopped
+/// agent. Returns the exit code.
 pub fn reset_stopped(
     args: &ResetArgs,
     folder: &Path,

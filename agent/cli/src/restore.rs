@@ -1,4 +1,4 @@
-//! `peerage restore`.
+//! The `peerage restore` command, which creates a cluster or restores a node from a backup.
 
 use std::fs::File;
 use std::io::Read;
@@ -16,7 +16,8 @@ use super::{CliResult, Client, Console};
 /// Create a new cluster from a backup, or restore the backed-up node on this host.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// A file from `peerage backup`, or a directory under `backup` in a data directory
+    /// The backup: a file written by `peerage backup`, or a subdirectory of `backup` in an agent's
+    /// data directory
     pub file: PathBuf,
     /// The name of the new cluster [default: the old name]
     #[arg(long)]
@@ -152,7 +153,8 @@ fn describe_restored(contents: &BackupContents) -> String {
     .join(", ")
 }
 
-/// Prints what a new cluster does not inherit from the backup.
+/// Prints the members, invitations and API tokens of the backup, which are not carried over to a
+/// new cluster.
 fn print_not_restored(contents: &BackupContents, console: &mut Console) {
     let left = [
         ("members, which can join again", &contents.members),
@@ -164,7 +166,8 @@ fn print_not_restored(contents: &BackupContents, console: &mut Console) {
     }
 }
 
-/// Asks for confirmation before a stopped agent's host is restored as the backup's node.
+/// Asks the user to confirm that this host is to take the identity of the node that made the
+/// backup.
 ///
 /// # Errors
 /// The exit code, if the user declines or the prompt fails.
@@ -186,7 +189,7 @@ pub fn confirm_identity_restore(
     }
 }
 
-/// Prints the result of restoring a host as the backup's node.
+/// Prints the result of `restore --identity`, and returns the exit code.
 pub fn print_identity_restore(
     outcome: Result<RestoredIdentity, ApiError>,
     console: &mut Console,

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use peerage_api::{ApiError, ErrorCode, text};
 
-/// Reads a text file of at most `bytes_max` bytes, and decodes it whichever system wrote it.
+/// Reads a text file of at most `bytes_max` bytes and decodes it, accepting the text encodings of
+/// other operating systems too.
 pub(super) fn read_text(path: &Path, bytes_max: u64) -> Result<String, ApiError> {
     let wrong = |why: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::BadRequest, format!("cannot read {}: {why}", path.display()))

@@ -18,7 +18,7 @@ const ITEM_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Idle timeout of a stream. The agent sends a heartbeat every few seconds.
 const IDLE_TIMEOUT: Duration = HEARTBEAT.saturating_mul(3);
 
-/// An open stream of items.
+/// An open server-sent event stream from the agent, which yields items of type `T`.
 #[derive(Debug)]
 pub struct Subscription<T> {
     body: Incoming,
@@ -33,7 +33,7 @@ impl<T: DeserializeOwned> Subscription<T> {
         Self { body, agent, reader: SseParser::default(), items: PhantomData }
     }
 
-    /// Returns the next item or gap, or `None` if the agent ended the stream.
+    /// Returns the next item, a marker for missed items, or `None` if the agent ended the stream.
     ///
     /// # Errors
     /// [`ErrorCode::Unreachable`] if the stream broke or the agent hangs; another code if an item
@@ -69,14 +69,14 @@ impl<T: DeserializeOwned> Subscription<T> {
     }
 }
 
-/// An incremental parser that yields the data of each event.
+/// An incremental parser for server-sent events, which yields the `data` of each event.
 #[derive(Debug, Default)]
 struct SseParser {
     bytes: Vec<u8>,
     /// Number of bytes already consumed as lines.
     read: usize,
-    /// The unread bytes up to this offset contain no line ending. Avoids rescanning a long line
-    /// that arrives in many chunks.
+    /// The offset up to which the buffer has been searched for a line ending. It avoids rescanning
+    /// a long line that arrives in many chunks.
     searched: usize,
     data: String,
     /// The id of the event being parsed.
@@ -93,7 +93,7 @@ impl SseParser {
             let line = line.trim_end_matches('\r');
             let ends = line.is_empty();
             let value = |rest: &str| rest.strip_prefix(' ').unwrap_or(rest).to_owned();
-            // Comments and event names are ignored.
+            // Only `data:` and `id:` lines matter. SSE comments and event names are ignored.
             if let Some(data) = line.strip_prefix("data:") {
                 if !self.data.is_empty() {
                     self.data.push('\n');

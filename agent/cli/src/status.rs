@@ -1,4 +1,4 @@
-//! `peerage status`.
+//! The `peerage status` command, which prints the status of this node.
 
 use peerage_api::ByteSize;
 use peerage_api::HumanDuration;
@@ -79,7 +79,8 @@ fn web_ui(web: &Web) -> String {
     }
 }
 
-/// Formats the clock offset and the number of peers that it was measured against.
+/// Formats the offset of this node's clock from its peers' clocks, and the number of peers
+/// measured.
 fn clock(clock: &ClockStatus) -> String {
     let (off, peers) = (clock.ahead_ms, count(clock.peers.into(), "other node"));
     let way = if off < 0 { "behind" } else { "ahead of" };

@@ -9,7 +9,8 @@ use super::text::one_line;
 /// Number of spaces between columns.
 const GAP: usize = 2;
 
-/// Rows of cells. Each column is as wide as its widest cell, and the last one is not padded.
+/// A plain-text table. Each column is as wide as its widest cell, and the last column is not
+/// padded.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     rows: Vec<Vec<String>>,

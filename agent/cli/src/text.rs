@@ -8,10 +8,11 @@ use serde_json::Value;
 /// The placeholder for an unknown value.
 pub(super) const UNKNOWN: &str = "-";
 
-/// The path shown for a member that is alive but not connected.
+/// The text shown in place of the network path for a member that is alive but has no connection to
+/// this node.
 pub(super) const NOT_MEASURED: &str = "not measured";
 
-/// Number of characters shown of an id or digest.
+/// Number of leading characters shown when an id or digest is abbreviated.
 const SHORT_CHARS: usize = 8;
 
 /// Returns the short prefix of an id or digest.
@@ -35,7 +36,8 @@ pub(super) fn printable(text: &str) -> String {
     safe
 }
 
-/// Like [`printable`], and also replaces line breaks and tabs with spaces.
+/// Escapes control characters like [`printable`], and also replaces line breaks and tabs with
+/// spaces.
 pub(super) fn one_line(text: &str) -> String {
     printable(text).replace(['\n', '\t'], " ")
 }
@@ -50,8 +52,8 @@ pub(super) fn count(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-/// Formats a value as input for `set`. A string is quoted only if it would otherwise parse as
-/// something else.
+/// Formats a value so that `settings set` would parse it back unchanged. A string is quoted only if
+/// it would otherwise parse as something else.
 pub(super) fn value(value: &Value) -> String {
     match value {
         secret if is_sealed(secret) => "(secret)".to_owned(),

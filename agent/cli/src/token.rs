@@ -12,10 +12,10 @@ use super::{CliError, Console};
 const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Reads Join Information from an argument, stdin (`-`), a file or a prompt. White space is
-/// removed, since a terminal may have wrapped it.
+/// removed, because a terminal might have wrapped the string.
 ///
 /// # Errors
-/// If none was given and there is no terminal to prompt on.
+/// If no Join Information was given and there is no terminal to prompt on.
 pub(super) fn read_token(
     argument: Option<&str>,
     file: Option<&Path>,
@@ -44,13 +44,13 @@ pub(super) fn read_token(
     Ok(token)
 }
 
-/// Reads lines from stdin until the Join Information is complete. Reads no further, so that a
-/// confirmation or password can follow.
+/// Reads lines from stdin until the Join Information is complete. Later lines are left unread,
+/// because they can hold a confirmation or a password.
 fn read_token_lines(console: &mut Console) -> Result<String, CliError> {
     let mut text = String::new();
     while let Some(line) = console.read_line()? {
         if text::is_blank_or_comment(&line) {
-            // An empty line after a partial paste means that the user gives up.
+            // An empty line after an incomplete paste cancels the prompt.
             if console.can_prompt() && !text.is_empty() {
                 break;
             }

@@ -49,7 +49,7 @@ pub enum UserCommand {
         /// Read the password from the first line of stdin
         #[arg(long)]
         password_stdin: bool,
-        /// Also revoke all their tokens. Use this if the old password was stolen
+        /// Also revoke all of the user's API tokens. Use this if the old password was stolen
         #[arg(long)]
         revoke_tokens: bool,
     },
@@ -64,7 +64,7 @@ pub enum UserCommand {
         /// The path, such as /settings/storage/nas1
         path: String,
     },
-    /// List your sessions or those of a user, as seen by the nodes
+    /// List your own or another user's sessions, collected from the online nodes
     Sessions(SessionsArgs),
     /// Sign a user out everywhere
     SignOut {
@@ -271,7 +271,8 @@ async fn totp(args: TotpArgs, client: &Client, console: &mut Console) -> CliResu
         set = loop {
             request.code = console.prompt_secret("Current TOTP code")?;
             match client.call(&request).await {
-                // The app already has this key, so a typo must not generate a new one.
+                // Prompt again with the same key after a wrong code, because the user's
+                // authenticator app already has this key.
                 Err(error) if error.code == ErrorCode::BadRequest && request.code.is_some() => {
                     console.warn(&error.message);
                 }

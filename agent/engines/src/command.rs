@@ -29,7 +29,7 @@ pub(super) async fn run(user: Option<u32>, argv: &[&str]) -> Result<String, Engi
         }
         command.args(["--", argv[0]]);
     }
-    // systemd expands variables in a command line.
+    // Reject `$`, because systemd would expand it as a variable in the command line.
     if argv.iter().any(|word| word.contains('$')) {
         return Err(EngineError::failed(
             "a name that contains $ cannot be passed on a command line",

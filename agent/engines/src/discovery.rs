@@ -130,9 +130,9 @@ impl EngineSite {
         Some(Self { source, place, is_configured: false, owner })
     }
 
-    /// Returns the base name, without `.socket` or `.service`, of the units that socket-activate
-    /// the engine. Such an engine never exits on its own, so if it is not running, it was stopped
-    /// on purpose.
+    /// Returns the base name, without `.socket` or `.service`, of the systemd units that
+    /// socket-activate the engine. Returned only for engines that never exit on their own: if one
+    /// is not running, it was stopped on purpose.
     pub(super) fn activation_unit(&self) -> Option<&'static str> {
         match self.source.engine {
             _ if self.is_configured => None,
@@ -149,14 +149,15 @@ impl EngineSite {
         let invocation = self
             .activation_unit()
             .map(|unit| format!("/run/systemd/units/invocation:{unit}.service"));
-        // The other engines are located by a directory, and access to it may be what hangs.
+        // Only stat sockets. For LXC, Proxmox VE and QEMU the path is a directory, and accessing it
+        // could hang.
         let is_socket = !matches!(self.source.engine, Engine::Lxc | Engine::Pve | Engine::Qemu);
         let socket = is_socket.then(|| self.place.clone());
         socket.into_iter().chain(invocation.map(PathBuf::from)).map(with_mtime).collect()
     }
 
-    /// Returns the modification times of the files that change with the guests of an engine that
-    /// exits when idle, or `None` for other engines. May block.
+    /// For an engine that exits when idle, returns the modification times of the files that change
+    /// when its guests do. Returns `None` for other engines. May block.
     pub(super) fn change_mtimes(&self) -> Option<Mtimes> {
         match (self.source.engine, self.source.user) {
             _ if self.is_configured => None,
@@ -182,7 +183,8 @@ impl EngineSite {
                         .collect(),
                 )
             }
-            // A user's database is in their home directory, which the helper cannot access.
+            // Watch the runtime directories, because a user's database is in their home directory,
+            // which the privileged helper cannot access.
             (Engine::Podman, Some(user)) => {
                 let folders = ["crun", "runc", "libpod/tmp/exits", "containers/overlay-containers"];
                 let folders =
@@ -199,8 +201,8 @@ impl EngineSite {
         }
     }
 
-    /// Returns whether these files reveal every change to a running guest. If not, the driver stays
-    /// subscribed to events while a guest runs.
+    /// Returns whether the files in `mtimes` reveal every change to a running guest. If not, the
+    /// driver stays subscribed to events while a guest runs.
     pub(super) fn mtimes_reveal_all_changes(&self, mtimes: &Mtimes) -> bool {
         let is_database = |path: &Path| PODMAN_DATABASES.iter().any(|one| path == Path::new(one));
         mtimes.iter().any(|(path, changed)| changed.is_some() && is_database(path))
@@ -229,7 +231,7 @@ fn podman_users() -> Vec<u32> {
     let user = |line: &str| {
         line.split_once(" /run/user/")?.1.strip_suffix("/podman/podman.sock")?.parse().ok()
     };
-    // Any user can give a socket any name.
+    // Keep only users who are logged in, because any user can give a socket any name.
     let is_signed_in =
         |user: &u32| *user != 0 && Path::new(&format!("/run/systemd/users/{user}")).exists();
     let mut users: Vec<u32> = table.lines().filter_map(user).filter(is_signed_in).collect();

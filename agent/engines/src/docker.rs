@@ -37,7 +37,7 @@ const INSPECT_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Default stop timeout of a container, in seconds.
 const STOP_SECONDS: u64 = 10;
 
-/// Maximum size of one event, in bytes.
+/// Maximum size of one message in the engine's event stream, in bytes.
 const EVENT_BYTES_MAX: usize = 256 * 1024;
 const EVENTS_MAX: usize = 1024;
 
@@ -45,8 +45,8 @@ const EVENTS_MAX: usize = 1024;
 const IGNORED_ACTIONS: [&str; 9] =
     ["exec", "health_status", "attach", "detach", "resize", "top", "archive", "copy", "export"];
 
-/// Labels that identify a container's manager. Compose precedes systemd because podman-compose
-/// names a unit that does not exist.
+/// Container labels that identify the tool that manages a container. Compose is checked before
+/// systemd, because podman-compose sets a systemd label for a unit that does not exist.
 const MANAGERS: [(&str, ManagerKind); 4] = [
     ("com.docker.swarm.service.name", ManagerKind::Swarm),
     ("io.kubernetes.pod.name", ManagerKind::Kubernetes),
@@ -59,7 +59,8 @@ pub(super) struct Docker {
     client: EngineHttpClient,
     /// The API version prefix of request paths, such as `/v1.41`.
     prefix: String,
-    /// Cached inspections by container id, each with the container's state at that time.
+    /// Cached results of `inspect` by container id, each with the container's state when it was
+    /// inspected.
     inspected: BTreeMap<String, (String, ContainerDetails)>,
     /// Whether the listing must be repeated, because it ran out of time or an inspection failed.
     is_behind: bool,
@@ -108,7 +109,7 @@ struct ContainerDetails {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct ContainerConfig {
-    /// In seconds; negative means no timeout.
+    /// The container's stop timeout in seconds. A negative value means no timeout.
     stop_timeout: Option<i64>,
 }
 
@@ -154,7 +155,8 @@ impl Docker {
     ) -> Result<T, EngineError> {
         let mut response =
             self.client.request(Method::GET, &format!("{}{path}", self.prefix), "").await?;
-        // An engine that no longer supports our version uses its own if the path has no version.
+        // If the engine no longer supports our API version, retry without a version prefix. The
+        // engine then uses its own version.
         if response.status() == StatusCode::BAD_REQUEST && !take(&mut self.prefix).is_empty() {
             response = self.client.request(Method::GET, path, "").await?;
         }
@@ -187,8 +189,8 @@ impl Docker {
             .owner
             .as_ref()
             .map_or_else(|| name.to_owned(), |user| format!("{name}@{user}"));
-        // dockerd sends the `die` event before its list shows the exit, and no further event
-        // follows. The inspection ran after the listing, so it shows the exit.
+        // Prefer the inspected state, which is newer than the listed one. dockerd sends the `die`
+        // event before its list shows the exit, and no further event follows.
         let later = self.inspected.get(&id).and_then(|(_, it)| it.state.status.clone());
         let runs = |word: &str| !state_of(word).is_off();
         let (word, network_settings) = match (state.unwrap_or_default(), later) {
@@ -270,8 +272,8 @@ impl Driver for Docker {
         }
         let (sender, ids) = mpsc::channel(EVENTS_MAX);
         let reading = tokio::spawn(async move {
-            // If the engine has no event stream, the guests are listed again after each reconnect
-            // delay.
+            // If the engine has no event stream, this task ends at once. The watcher then polls,
+            // listing the guests after each reconnect.
             if response.status().is_success() {
                 read_events(response.into_body(), sender).await;
             }
@@ -305,7 +307,8 @@ impl Driver for Docker {
             }
             let inspected =
                 timeout(INSPECT_TIMEOUT, self.inspect(id)).await.ok().and_then(Result::ok);
-            // Only the inspection or a later listing reveals a container that has just died.
+            // List again if the inspection failed, because the container could have just died
+            // without the listing showing it.
             self.is_behind |= inspected.is_none();
             let failed =
                 ContainerDetails { failed: Some(Instant::now()), ..ContainerDetails::default() };
@@ -353,8 +356,9 @@ pub(super) async fn power(
         .await?
         {
             let taken = systemd::control_unit(site.source.user, unit, order.action).await?;
-            // A container that was started manually survives the stop of its unit. Podman returns
-            // an error while it removes a container, which has stopped by then.
+            // Check that stopping the unit stopped the container, since one that was started
+            // manually survives that. An error counts as stopped: Podman returns one while it
+            // removes a container.
             let runs = |pid: Result<Option<_>, EngineError>| matches!(pid, Ok(Some(1..)));
             if order.action != Action::Stop || !runs(docker.pid_of(name).await) {
                 return Ok(taken);
@@ -377,7 +381,8 @@ pub(super) async fn power(
     if response.status() != StatusCode::NOT_MODIFIED {
         success_body(response)?;
     }
-    // After a restart, or for an auto-removed container, no exit code reveals a kill.
+    // Infer a kill from the elapsed time if there is no exit code to show it, as after a restart or
+    // for an auto-removed container.
     let has_code = order.action == Action::Stop && !host_config.auto_remove;
     let is_late = seconds.is_some_and(|seconds| begun.elapsed().as_secs() >= seconds);
     Ok(if is_late && !has_code { PowerOutcome::Killed } else { PowerOutcome::Done })

@@ -61,8 +61,8 @@ pub(super) trait Driver: Send {
     /// Lists all guests.
     fn list(&mut self) -> impl Future<Output = Result<Vec<Guest>, EngineError>> + Send;
 
-    /// Waits until the guest list may have changed. Returns `false` if the event stream has ended.
-    /// Cancel-safe.
+    /// Waits for a sign that the guest list has changed. Returns `false` if the event stream has
+    /// ended. Cancel-safe.
     fn changed(&mut self) -> impl Future<Output = bool> + Send;
 
     /// Checks that the engine still responds.

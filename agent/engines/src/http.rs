@@ -23,7 +23,7 @@ use super::systemd;
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Body size, in bytes, from which JSON is parsed on a blocking thread, so that it does not stall
-/// the mesh.
+/// the agent's network traffic.
 const LARGE_BYTES: usize = 64 * 1024;
 
 /// Timeout for asking systemd whether an engine is running.
@@ -88,7 +88,8 @@ impl EngineHttpClient {
 
     async fn connect(&self) -> Result<Connection, EngineError> {
         let EngineSite { place, source, .. } = &self.site;
-        // Connecting would make systemd start the engine again, even while it is stopping.
+        // Do not connect to a stopped engine: socket activation would start it again, even while it
+        // is stopping.
         if let Some(units) = self.site.activation_unit()
             && timeout(SYSTEMD_TIMEOUT, systemd::awaits_socket_activation(units))
                 .await
@@ -99,7 +100,8 @@ impl EngineHttpClient {
         let stream = UnixStream::connect(place)
             .await
             .map_err(|error| EngineError::from_io(place, &error))?;
-        // A user can replace their socket with a symlink to root's or another user's.
+        // Check who is listening, because a user can replace their socket with a symlink to root's
+        // or another user's.
         if source.user.is_some() && stream.peer_cred().ok().map(|peer| peer.uid()) != source.user {
             return Err(EngineError::failed(format!(
                 "another user listens on {}",

@@ -30,8 +30,8 @@ use super::processes;
 /// listing. One unresponsive VM must not hide the others.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delay before the state is fetched again for a VM, whose addresses appear late, or for an
-/// instance that did not respond.
+/// Delay before an instance's state is fetched again. Applies to VMs, whose addresses appear some
+/// time after they start, and to instances that did not respond.
 const STATE_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The opcodes of WebSocket frames (RFC 6455, section 5.2).
@@ -41,7 +41,8 @@ const PONG: u8 = 10;
 
 pub(super) struct Incus {
     client: EngineHttpClient,
-    /// This host's name in an Incus cluster, which lists the instances of all its members.
+    /// This host's name in an Incus cluster. Used to filter the listing, which includes the
+    /// instances of all cluster members.
     location: Option<String>,
     /// The cached state of each running instance and when it was fetched, keyed by id and start
     /// time.
@@ -162,8 +163,8 @@ impl Driver for Incus {
         let (socket, news) = (hyper::upgrade::on(response).await, Arc::new(Notify::new()));
         let notifier = news.clone();
         let reading = tokio::spawn(async move {
-            // If the engine has no event stream, the guests are listed again after each reconnect
-            // delay.
+            // If the engine has no event stream, this task ends at once. The watcher then polls,
+            // listing the guests after each reconnect.
             if let Ok(socket) = socket {
                 let _ = read_events(TokioIo::new(socket), &notifier).await;
             }
@@ -198,7 +199,8 @@ impl Driver for Incus {
                 }
             };
             guest.pid = u32::try_from(run.pid).ok().filter(|pid| *pid != 0);
-            // A container's addresses are instead polled from its process.
+            // Take the addresses from Incus only for VMs and containers whose process is not
+            // visible. Those of other containers are read from `/proc`.
             if guest.kind == Kind::Vm || !guest.pid.is_some_and(processes::exists) {
                 let all = run
                     .network
@@ -311,8 +313,8 @@ fn to_guest(instance: Instance) -> Guest {
     }
 }
 
-/// Signals `news` for each data frame, and replies to pings. The content of an event is ignored,
-/// because the guests are listed again.
+/// Reads the WebSocket event stream, signals `changed` for each data frame, and replies to pings.
+/// The content of an event is ignored, because the guests are listed again.
 async fn read_events(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
     news: &Notify,

@@ -71,7 +71,7 @@ pub async fn watch(site: &EngineSite, reports: &mpsc::Sender<Report>) -> Option<
 /// # Errors
 /// If the engine returns an error or cannot be reached.
 pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
-    // The id and the name become part of a URL or a command line.
+    // Validate the id and the name, because they become part of a URL or a command line.
     let is_plain = |text: &String| {
         text.starts_with(|c: char| c.is_alphanumeric() || c == '_') && !text.contains(['/', '\0'])
     };

@@ -33,7 +33,8 @@ const SHUTDOWN: u32 = 258;
 const LIST: u32 = 273;
 const REGISTER: u32 = 316;
 
-/// Flags for [`LIST`], followed by the [`GET_XML`] flag that selects the persistent definition.
+/// The [`LIST`] flag that selects transient domains. `AUTOSTART` is also a [`LIST`] flag, and
+/// `INACTIVE` makes [`GET_XML`] return the persistent definition.
 const TRANSIENT: u32 = 1 << 3;
 const AUTOSTART: u32 = 1 << 10;
 const INACTIVE: u32 = 2;
@@ -105,7 +106,7 @@ impl Driver for Libvirt {
         self.devices.retain(|domain, _| all.binary_search(domain).is_ok());
         let mut guests = Vec::new();
         for domain in all {
-            // A domain may have been undefined since it was listed.
+            // Skip a domain that has been undefined since it was listed.
             let Ok(mut reply) = rpc.call(GET_STATE, domain.encode().number(0)).await? else {
                 continue;
             };

@@ -33,7 +33,8 @@ impl GuestScanner for Lxc {
     fn scan(&mut self) -> Result<Vec<Guest>, EngineError> {
         fs::read_dir(&self.folder).map_err(|error| EngineError::from_io(&self.folder, &error))?;
         let mut folders = sorted_entries(&self.folder);
-        // A container's directory is usually not readable by other users.
+        // Keep a directory unless its `config` is known to be missing, because other users usually
+        // cannot read a container's directory.
         folders.retain(|folder| {
             folder.is_dir() && !matches!(folder.join("config").try_exists(), Ok(false))
         });

@@ -122,13 +122,13 @@ async fn list_guests(bus: &Bus) -> Result<Vec<Guest>, EngineError> {
     let images: Vec<&str> =
         images.iter().map(|image| &*image.0).filter(|name| !name.starts_with('.')).collect();
     let mut guests = Vec::new();
-    // The libvirt driver lists its own guests.
+    // Skip the host itself, and libvirt's VMs, which the libvirt driver lists.
     let own = machines
         .iter()
         .filter(|(_, class, service, _)| class != "host" && service != "libvirt-qemu");
     for (name, class, _, object) in own.take(GUESTS_MAX) {
         let all = ("org.freedesktop.machine1.Machine",);
-        // A machine may have exited since it was listed.
+        // Skip a machine that has exited since it was listed.
         let Ok(reply) = bus
             .call((MACHINED, object.as_str()), "org.freedesktop.DBus.Properties.GetAll", &all)
             .await
@@ -194,7 +194,8 @@ pub(super) async fn power(
         }
     };
     let guests = list_guests(&bus).await?;
-    // A VM's leader process is its hypervisor, which the signal would kill. `.host` is not a guest.
+    // Do not send a shutdown or reboot signal to a VM: its leader process is the hypervisor, which
+    // the signal would kill. The lookup also excludes `.host`, which is not a guest.
     match guests.iter().find(|guest| guest.name == order.name).map(|guest| guest.kind) {
         None => return Err(EngineError::failed(format!("there is no machine {}", order.name))),
         Some(Kind::Vm) if signal != KILL => {

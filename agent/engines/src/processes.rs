@@ -255,7 +255,7 @@ fn resident_kib(pid: u32) -> Option<u64> {
     parse_keyed_number(&status(pid), "VmRSS:")
 }
 
-/// Parses the number on the line that begins with `start`.
+/// Parses the number on the line that begins with `key`.
 fn parse_keyed_number(text: &str, start: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(start))?.split_whitespace().next()?.parse().ok()
 }

@@ -178,6 +178,7 @@ pub(super) async fn power(
     };
     command::run(None, &[&[if entry.r#type == "lxc" { "pct" } else { "qm" }], words].concat())
         .await?;
-    // `.rrd` lags by ten seconds, and for an HA-managed guest the command only records a request.
+    // Report the action as begun, not done: the status file `.rrd` lags by ten seconds, and for an
+    // HA-managed guest the command only records a request.
     Ok(if order.action == Action::Restart { PowerOutcome::Done } else { PowerOutcome::Begun })
 }

@@ -116,8 +116,9 @@ pub(super) async fn unit_runs_container(
         return Ok(false);
     }
     let start = property(source.user, unit, "ExecStart").await?;
-    // The parent of a container's init process is the monitor that the unit started. Podman's own
-    // service also starts monitors, but does not set this variable.
+    // Accept the unit if the container's parent process (its monitor) is in the unit's cgroup. Also
+    // require `PODMAN_SYSTEMD_UNIT`, because Podman's own service starts monitors too but does not
+    // set it.
     let group = pid.and_then(processes::parent).and_then(processes::cgroup_path);
     let holds_it = group.is_some_and(|group| group.split('/').any(|part| part == unit))
         && property(source.user, unit, "Environment").await?.contains("PODMAN_SYSTEMD_UNIT=");
@@ -147,7 +148,7 @@ pub(super) async fn control_unit(
     let mut taken = PowerOutcome::Done;
     if action != Action::Start {
         systemctl(user, &["stop", "--", unit]).await?;
-        // The monitor exits with its container's exit code, which is 137 after SIGKILL.
+        // The unit's main process exits with the container's exit code, which is 137 after SIGKILL.
         if property(user, unit, "ExecMainStatus").await.is_ok_and(|status| status.trim() == "137") {
             taken = PowerOutcome::Killed;
         }

@@ -12,10 +12,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError};
 
-/// Timeout for one call. A listing that takes longer is reported as slow.
+/// Timeout for one call to an engine. A guest listing is allowed to take longer, but is then
+/// reported as slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for a listing.
+/// Timeout for listing an engine's guests.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between pings to the engine, and the maximum interval between reports.
@@ -40,7 +41,8 @@ const REOPEN: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_
 
 /// The reason why a session with an engine ended.
 enum EngineSessionEnd {
-    /// The engine may exit now; modification times will reveal the next change.
+    /// The watcher disconnected so that the idle engine can exit. File modification times will
+    /// reveal the next change.
     Idle,
     /// The event stream ended, or is no longer needed.
     Broken,
@@ -57,7 +59,7 @@ pub(super) struct EngineWatcher<'w> {
 }
 
 impl<'w> EngineWatcher<'w> {
-    /// Runs until the engine denies access to this user.
+    /// Watches the engine and sends reports, until the engine denies access to this user.
     pub(super) async fn run(
         site: &'w EngineSite,
         mut driver: impl Driver,
@@ -99,8 +101,8 @@ impl<'w> EngineWatcher<'w> {
         }
     }
 
-    /// Lists the guests and follows events. `sleeps` is `Some` for an engine that exits when idle,
-    /// and says whether it may do so while guests run.
+    /// Lists the guests and follows events. `idle_exit` is `Some` for an engine that exits when
+    /// idle, and `Some(true)` if it can be left to exit even while guests run.
     async fn run_session(
         &mut self,
         driver: &mut impl Driver,
@@ -113,7 +115,8 @@ impl<'w> EngineWatcher<'w> {
         }
         loop {
             let guests = match self.list(driver).await {
-                // A stopping engine aborts its calls. The next attempt determines its state.
+                // An engine that is shutting down aborts its calls. Reconnect to find out its
+                // state, instead of reporting an error.
                 Err(error) if error.health == Health::Absent && self.is_healthy() => {
                     return Ok(EngineSessionEnd::Broken);
                 }
@@ -123,7 +126,8 @@ impl<'w> EngineWatcher<'w> {
             let is_transitioning =
                 guests.iter().any(|it| matches!(it.state, State::Starting | State::Stopping));
             if sleeps.is_some_and(|always| always || !is_active) {
-                // After following events, the modification times are stale and must be read again.
+                // If events were followed, the saved modification times are stale. End as `Broken`,
+                // so that they are read again.
                 return Ok(if follows { EngineSessionEnd::Broken } else { EngineSessionEnd::Idle });
             }
             if !follows {

@@ -41,7 +41,7 @@ topics![
     "metrics",
 ];
 
-/// The names that topics had in version 0.1, and their present names.
+/// Aliases of guide topics, as (name in version 0.1, current name).
 const ALIASES: [(&str, &str); 5] = [
     ("figures", "benchmarks"),
     ("owned-host", "compromised-host"),

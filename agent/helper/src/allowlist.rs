@@ -34,9 +34,10 @@ pub(super) struct Allowlist {
     /// The settings sections that are applied to this host automatically.
     #[serde(default, rename = "follow")]
     sections: BTreeMap<String, SectionTarget>,
-    /// Where storages may be located. `None` if this host sets up no storages.
+    /// The directories in which storages are allowed. `None` if this host sets up no storages.
     pub(super) storage: Option<AllowedStorage>,
-    /// Where the agent may listen for http-01. `None` if it may not.
+    /// The port on which the agent is allowed to listen for ACME http-01 challenges. `None` forbids
+    /// listening.
     #[serde(rename = "http-01")]
     port: Option<Http01Port>,
     #[serde(default)]
@@ -75,7 +76,8 @@ impl Allowlist {
         if legacy.is_empty() {
             return Ok(current);
         }
-        // Messages then name the file that the administrator maintains.
+        // If only the legacy file has entries, use it as is, so that error messages name the file
+        // that the administrator maintains.
         if current.is_empty() {
             return Ok(legacy);
         }

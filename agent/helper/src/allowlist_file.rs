@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-/// The keys whose arrays are sets, to which both files may contribute.
+/// The TOML keys whose arrays are concatenated when both allowlist files define them.
 const SET_KEYS: [&str; 4] = ["folder", "folders", "list", "power"];
 
 /// Returns the path of the legacy file that is read together with `path`, if there is one.

@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-/// The file names.
+/// The names of the files written for each certificate.
 pub(super) const NAMES: [&str; 5] =
     ["cert.pem", "chain.pem", "fullchain.pem", "privkey.pem", "combined.pem"];
 
@@ -17,7 +17,7 @@ const PUBLIC_MODE: u32 = 0o644;
 /// The last line of a PEM certificate (RFC 7468).
 const END: &str = "-----END CERTIFICATE-----";
 
-/// Builds the files, each with its bare name as its path.
+/// Builds the five files of a certificate. Each path is a file name without a directory.
 ///
 /// # Errors
 /// If the request is invalid, or the key does not match the leaf certificate. The message never
@@ -57,7 +57,8 @@ fn check_pair(key: &str, chain: &str) -> Result<(), &'static str> {
         Err(rustls::Error::InconsistentKeys(KeyMismatch)) => {
             Err("the key does not belong to the certificate")
         }
-        // An imported key may be of a type that ring does not know, such as P-521.
+        // Ignore other errors, because an imported key can be of a type that ring does not support,
+        // such as P-521.
         _ => Ok(()),
     }
 }

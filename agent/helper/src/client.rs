@@ -110,7 +110,8 @@ impl HelperClient {
         }
     }
 
-    /// Subscribes to reports about an engine's guests. `place` is the engine's configured path.
+    /// Subscribes to reports about an engine's guests. `configured_path` is the engine's socket or
+    /// directory, if the configuration sets one.
     ///
     /// # Errors
     /// If the allowlist does not permit it. The message says how to allow it.
@@ -152,13 +153,13 @@ impl HelperClient {
         }
     }
 
-    /// Returns the allowlist's default files, including the legacy one, and the socket. One of them
-    /// changes when root allows something new.
+    /// Returns the default paths of the allowlist, its legacy file and the helper's socket. One of
+    /// these files changes whenever root allows something new.
     pub fn paths_to_watch(&self) -> Vec<PathBuf> {
         self.files().into_iter().chain(legacy_path(FILE.as_ref())).collect()
     }
 
-    /// Returns the default allowlist and the socket.
+    /// Returns the default path of the allowlist and the path of the helper's socket.
     pub fn files(&self) -> [PathBuf; 2] {
         [FILE.into(), self.socket.clone()]
     }

@@ -35,7 +35,8 @@ const UNFINISHED: &str = ".peerage-new";
 /// them.
 const FOLDER_MODE: u32 = 0o755;
 
-/// Maximum number of foreign `current` entries that are moved aside in one directory.
+/// Maximum number of times that a `current` entry written by another program is renamed out of the
+/// way in one directory.
 const ASIDE_MAX: u32 = 100;
 
 /// Deploys a certificate in or below an allowlisted directory. Returns whether `current` changed.
@@ -59,7 +60,7 @@ pub(super) fn deploy(listed: &Path, cert: &CertFiles) -> io::Result<bool> {
     nofollow::unlink(&versions.folder, NEXT_LINK)?;
     if let CurrentLink::Ours(version) = &current {
         versions.prune(version)?;
-        // An unreadable version is replaced like a modified one.
+        // If the deployed version cannot be read, replace it as if it had been modified.
         if versions.matches(version, &files).unwrap_or(false) {
             return Ok(false);
         }
@@ -78,7 +79,8 @@ pub(super) fn deploy(listed: &Path, cert: &CertFiles) -> io::Result<bool> {
     Ok(true)
 }
 
-/// What is found at [`CURRENT`].
+/// The state of the [`CURRENT`] symlink: missing, written by peerage, or written by another
+/// program.
 enum CurrentLink {
     Missing,
     Ours(CertVersion),
@@ -110,7 +112,7 @@ impl fmt::Display for CertVersion {
 /// The directory that holds the versions of one certificate.
 struct VersionsDir<'a> {
     folder: OwnedFd,
-    /// For the log only.
+    /// The directory's path, used only in log messages.
     path: &'a Path,
 }
 
@@ -167,7 +169,8 @@ impl VersionsDir<'_> {
         Ok(renameat(&self.folder, NEXT_LINK, &self.folder, CURRENT)?)
     }
 
-    /// Creates the symlink under an unused name and exchanges it with the foreign entry.
+    /// Replaces a `current` entry that another program wrote with a symlink to version `name`. The
+    /// old entry is kept under an unused name.
     fn adopt(&self, name: &str) -> io::Result<()> {
         let Self { folder, path } = self;
         let taken = nofollow::list_names(folder)?;

@@ -44,7 +44,7 @@ pub(super) struct DnsHook {
     library: Option<String>,
     /// Timeout for one call, in seconds.
     timeout: Option<u64>,
-    /// The environment variables that a plugin's data may set.
+    /// The environment variables that the settings of a DNS plugin are allowed to set.
     #[serde(default)]
     variables: Vec<String>,
 }
@@ -69,7 +69,8 @@ impl DnsHook {
         all.map(|run| Command { run: run.clone(), timeout: self.timeout })
     }
 
-    /// Returns the table's validation error, if any, phrased to follow "it".
+    /// Returns the table's validation error, if any, as a phrase without a subject, such as "has
+    /// `cleanup`, ...".
     pub(super) fn validation_error(&self) -> Option<String> {
         if let Some(name) = self.variables.iter().find(|name| !is_settable(name)) {
             return Some(format!("lists {name:?}, which is no variable that settings may set"));

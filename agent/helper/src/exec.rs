@@ -26,8 +26,8 @@ pub(super) const FILE_PLACEHOLDER: &str = "{file}";
 /// Grace period between SIGTERM and SIGKILL for a command that timed out.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 
-/// Time to wait for remaining output after a command exits. A background process may keep the pipe
-/// open.
+/// Time to wait for remaining output after a command exits. It is bounded because a background
+/// process can keep the pipe open.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Maximum length of a log line, in bytes. Longer lines are split.
@@ -58,7 +58,7 @@ pub(super) struct RunOptions<'a> {
     pub(super) input: &'a str,
     /// Environment variables in addition to `PATH` and `LANG`.
     pub(super) environment: &'a [(&'a str, &'a str)],
-    /// Whether the output may contain secrets, which must not appear in logs or messages.
+    /// Whether the output can contain secrets, which must not appear in logs or messages.
     pub(super) has_secrets: bool,
     /// Whether the output is returned to the caller as one line instead of being logged.
     pub(super) is_quiet: bool,
@@ -150,13 +150,14 @@ async fn terminate(child: &mut Child, id: Option<u32>) {
     let Some(group) = id.and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     let _ = kill_process_group(group, Signal::TERM);
     let _ = timeout(KILL_GRACE, child.wait()).await;
-    // Linux allocates pids cyclically, so this one has not been reused yet.
+    // Kill whatever is left of the process group. This is safe because Linux allocates pids
+    // cyclically, so its id has not been reused yet.
     let _ = kill_process_group(group, Signal::KILL);
     let _ = child.wait().await;
 }
 
-/// Logs each line of output unless it is secret, and keeps the last one. Without a `name`, keeps
-/// the first lines instead and logs nothing.
+/// Reads a command's output unless it is secret. With a `name`, logs each line and keeps the last
+/// one. Without a `name`, logs nothing and keeps the first lines.
 async fn capture_output(
     name: Option<String>,
     output: pipe::Receiver,

@@ -17,16 +17,16 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::info;
 
-/// Extra time allowed for the engine beyond the guest's own deadline.
+/// Extra time that an engine gets to finish a power action, beyond the action's own deadline.
 const DEADLINE_GRACE: Duration = Duration::from_secs(30);
 
 /// The `[guests]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct AllowedEngines {
-    /// The engines whose guests may be listed.
+    /// The engines whose guests the agent is allowed to list.
     list: Vec<Engine>,
-    /// The engines whose guests may be started and stopped, and listed.
+    /// The engines whose guests the agent is allowed to start, stop and list.
     power: Vec<Engine>,
     /// The sockets and directories of engines that are not at their default locations.
     at: BTreeMap<Engine, PathBuf>,
@@ -51,8 +51,8 @@ impl AllowedEngines {
         })
     }
 
-    /// Returns the engine if this access is allowed. `place` is the engine's path in the agent's
-    /// configuration. May block.
+    /// Returns the engine's location if this access is allowed. `configured_path` is the engine's
+    /// path in the agent's configuration. May block.
     ///
     /// # Errors
     /// A message that says how to allow the access in `file`.

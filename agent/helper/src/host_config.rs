@@ -24,13 +24,14 @@ const END: &str = "# end of peerage";
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SectionTarget {
-    /// A file that contains only the text.
+    /// A file that is owned by peerage and contains nothing but the rendered text.
     file: Option<PathBuf>,
-    /// A shared file that contains the text as a marked block.
+    /// A file shared with other programs, in which the rendered text is a marked block.
     block: Option<PathBuf>,
-    /// A directory with one file per text.
+    /// A directory that gets one file for each rendered text.
     folder: Option<PathBuf>,
-    /// The name of the text to write to the file. Defaults to the first text.
+    /// The name of the output format to write, if the section renders several. Defaults to the
+    /// first.
     form: Option<String>,
     /// The command to run after a change.
     #[serde(default)]

@@ -37,7 +37,7 @@ impl Http01Port {
     pub(super) fn open(&self) -> Result<OwnedFd, String> {
         let address = self.listen.unwrap_or((Ipv6Addr::UNSPECIFIED, PORT).into());
         let socket = match bind(address) {
-            // The kernel has no IPv6.
+            // Fall back to IPv4 if the kernel has no IPv6 support.
             Err(Errno::AFNOSUPPORT) if address.ip().is_unspecified() => {
                 bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
             }
@@ -62,7 +62,8 @@ fn bind(address: SocketAddr) -> Result<OwnedFd, Errno> {
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
-    // Connections from the previous ACME order may still be in TIME_WAIT.
+    // Set `SO_REUSEADDR`, because connections from the previous ACME order can still be in
+    // TIME_WAIT.
     sockopt::set_socket_reuseaddr(&socket, true)?;
     net::bind(&socket, &address)?;
     net::listen(&socket, BACKLOG)?;

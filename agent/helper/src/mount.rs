@@ -30,16 +30,16 @@ const UNIT_DIR: &str = "/etc/systemd/system";
 /// mounted.
 const STATE_DIR: &str = "/etc/peerage/storage";
 
-/// Extension of the state file which records that root created the mount point, so that it is not
-/// removed.
+/// Extension of a marker file that keeps a mount point from being removed with its storage. It is
+/// written if root, not peerage, created the mount point.
 const KEEP: &str = "keep";
 
 /// The `[storage]` table of the allowlist.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AllowedStorage {
-    /// The directories in which storages may be located. Only direct children are allowed, so that
-    /// no storage is nested in another, whose server could redirect root with a symlink.
+    /// The directories in which storages are allowed. A storage must be a direct child of one. This
+    /// prevents nesting a storage in another, whose server could redirect root with a symlink.
     pub(super) folders: Vec<PathBuf>,
 }
 
@@ -90,7 +90,8 @@ async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<
     }
     let mut is_up_to_date = true;
     if is_up {
-        // systemd generates a new invocation id for each mount.
+        // Record the options of the active mount under its systemd invocation id. The id changes
+        // with each mount, so a remount invalidates the record.
         let (mounting, record) =
             (property(name, "InvocationID").await? + "\n", state_file(path, "mounted"));
         let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
@@ -110,7 +111,7 @@ async fn mount(id: &str, path: &str, unit: &MountUnit, creates: bool) -> Result<
         && property(name, "NeedDaemonReload").await? == "no"
         && property(name, "UnitFileState").await? == "enabled";
     if !is_known {
-        // This also makes systemd read the unit.
+        // Enabling the unit also makes systemd reload it.
         systemctl(&["enable", "--quiet", name]).await?;
     }
     if !is_up {
@@ -132,7 +133,7 @@ pub(super) struct ManagedMount {
 }
 
 impl ManagedMount {
-    /// Lists all managed mount units, except those of the storages in `kept`.
+    /// Lists all managed mount units, except those of the storages in `retained`.
     pub(super) async fn list_except(
         kept: BTreeMap<String, Option<String>>,
     ) -> Result<Vec<Self>, String> {
@@ -163,7 +164,8 @@ impl ManagedMount {
     pub(super) async fn remove(&self) -> Result<(), String> {
         let (Self { id, path, unit }, begun) = (self, SystemTime::now());
         systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
-        // Otherwise systemd would stop the services that require the mount, on every attempt.
+        // Ignore requirements, or systemd would stop the services that depend on the mount at every
+        // unmount attempt.
         let stopped = systemctl(&["stop", "--job-mode=ignore-requirements", unit]).await;
         if is_mounted(path).map_err(|error| error.to_string())? {
             return Err(format!(
@@ -187,7 +189,7 @@ impl ManagedMount {
         ] {
             run_blocking(file, remove).await?;
         }
-        // This fails unless the unit had failed.
+        // Ignore the error: `reset-failed` fails unless the unit is in the failed state.
         let _ = systemctl(&["reset-failed", unit]).await;
         info!("unmounted storage/{id} at {path}");
         systemctl(&["daemon-reload"]).await.map(drop)
@@ -197,7 +199,7 @@ impl ManagedMount {
 /// Prepares a mount point so that no program can write into it while nothing is mounted.
 fn protect_mount_point(path: &Path, creates: bool) -> io::Result<()> {
     let folder = open_mount_point(path, creates)?;
-    // Every directory contains `.` and `..`.
+    // Check for a third entry, since even an empty directory contains `.` and `..`.
     if Dir::read_from(&folder)?.nth(2).is_some() {
         return Err(io::Error::other("it is not empty, and a mount would hide its files"));
     }

@@ -26,8 +26,8 @@ pub(super) fn resolve(path: &Path) -> io::Result<OwnedFd> {
     )
 }
 
-/// Returns an `O_PATH` descriptor for a directory below `from`. With `creates`, missing directories
-/// are created.
+/// Returns an `O_PATH` descriptor for a directory below `from`. With `create_missing`, missing
+/// directories are created.
 pub(super) fn descend(from: OwnedFd, below: &Path, creates: bool) -> io::Result<OwnedFd> {
     below.components().try_fold(from, |above, part| match part {
         Component::Normal(name) => open_component(above, Path::new(name), creates),
@@ -63,13 +63,14 @@ pub(super) fn unlink(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<boo
     }
 }
 
-/// Opens one path component. `O_PATH` needs no read permission, which a file server may deny to
-/// root.
+/// Opens one path component. Uses `O_PATH` because that needs no read permission, which a file
+/// server can deny to root.
 fn open_component(above: impl AsFd, name: &Path, creates: bool) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let found = || openat(&above, name, flags, Mode::empty());
     match found() {
-        // Another host may be creating the same directory on a share.
+        // Accept `EEXIST`, because another host could be creating the same directory on a network
+        // share.
         Err(Errno::NOENT) if creates => match mkdirat(&above, name, MODE) {
             Ok(()) | Err(Errno::EXIST) => Ok(found()?),
             Err(error) => Err(error.into()),

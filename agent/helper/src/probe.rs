@@ -22,7 +22,7 @@ const PROBE_TIMEOUT_SECONDS: u64 = 10;
 pub(super) struct StorageProbe {
     /// The storage's directory.
     pub(super) path: String,
-    /// Whether to create that directory if it is missing.
+    /// Whether to create the storage's directory if it is missing.
     pub(super) creates: bool,
     /// A path that must be a mount point.
     pub(super) mount_point: Option<String>,
@@ -64,7 +64,8 @@ fn check_storage(
     };
     must_be_mounted()?;
     let storage = resolve_storage_dir(Path::new(&path), creates)?;
-    // From here on, the open directory keeps the mount from being removed.
+    // Check again now that the directory is open. The open descriptor keeps the storage from being
+    // unmounted after this check.
     must_be_mounted()?;
     // `fstatfs` always reaches the server; it is not served from a cache.
     fstatfs(&storage)?;

@@ -38,12 +38,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for reading a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of concurrent requests; further ones wait. Equal to the maximum number of
-/// consumers in an agent.
+/// Maximum number of concurrent requests; further ones wait. It is large enough for one request
+/// from each of an agent's hooks, templates and storages.
 const CONCURRENT_REQUESTS_MAX: usize = 512;
 
-/// Timeout for an earlier request on the same storage to finish. That request may be blocked in the
-/// kernel forever.
+/// Maximum wait for an earlier request on the same storage to finish. It is bounded because that
+/// request can be blocked in the kernel forever.
 const STORAGE_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Startup options of the helper.
@@ -86,8 +86,8 @@ pub fn serve(options: Options) -> anyhow::Result<()> {
                     warn!("cannot accept a request: {error}");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
-                // A request that arrives now stays queued on the socket, and systemd starts a new
-                // process for it.
+                // Exit when idle. A request that arrives now stays queued on the socket, and
+                // systemd starts a new process for it.
                 Err(_) if in_flight.is_empty() => return Ok(()),
                 Err(_) => {}
             }
@@ -116,8 +116,8 @@ fn bind(socket: &Path) -> anyhow::Result<Listener> {
         }
         _ => {}
     }
-    // Use the umask, so that the mode is correct from the start and no second path lookup can be
-    // redirected.
+    // Set the socket's mode through the umask. It is then correct from the start, and there is no
+    // later `chmod` that could be redirected to another file.
     let mask = umask(Mode::from_raw_mode(0o177));
     let listener = Listener::bind(socket);
     umask(mask);
@@ -166,7 +166,7 @@ impl HelperServer {
             .unwrap_or_else(HelperResponse::Failed);
         let mut line = serde_json::to_vec(&answer).unwrap_or_default();
         line.push(b'\n');
-        // If the agent has restarted in the meantime, it repeats the request.
+        // Ignore write errors. If the agent has restarted in the meantime, it repeats the request.
         let _ = stream.write_all(&line).await;
     }
 
@@ -260,8 +260,8 @@ impl HelperServer {
             }
             Request::Dns(change) => {
                 let hook = allowed.hook(&change.hook)?;
-                // Many hooks read and rewrite a whole record or zone, so concurrent calls would
-                // lose a value.
+                // Serialize calls of a hook. Many hooks read and rewrite a whole record or zone, so
+                // concurrent calls would lose a value.
                 let _lock = self.lock(format!("dns {}", change.hook)).await;
                 if change.is_added && has_hung_up(stream) {
                     return Err(format!("dns.{}: the agent that asked is gone", change.hook));
@@ -307,7 +307,7 @@ impl HelperServer {
             .transpose()?;
         let has_secrets = file.has_secrets;
         let (draft, _lock) = self.draft(allowed, file).await?;
-        // A killed process may have left a file in place that was not validated yet.
+        // First roll back any unvalidated file that a killed helper process left in place.
         run_draft_step(&draft, FileDraft::restore_previous).await?;
         if has_hung_up(stream) {
             return Err(format!("{}: the agent that asked is gone", draft.path().display()));
@@ -346,7 +346,8 @@ impl HelperServer {
         Ok(true)
     }
 
-    /// Validates a file request and returns its draft, together with the lock on its directory.
+    /// Validates a request to write a file. Returns the file, ready to be written, together with
+    /// the lock on its directory.
     async fn draft(
         &self,
         allowed: &Allowlist,
@@ -397,7 +398,8 @@ impl HelperServer {
 
 type ResourceLock = OwnedMutexGuard<()>;
 
-/// Returns whether the agent has disconnected. A restarted agent may then send the same request.
+/// Returns whether the agent has disconnected. Its request is then dropped, because a restarted
+/// agent can send it again.
 fn has_hung_up(stream: &UnixStream) -> bool {
     matches!(stream.try_read(&mut [0]), Ok(0))
 }
@@ -417,7 +419,7 @@ fn checks_before_install(command: &Command) -> bool {
     command.run.iter().any(|word| word.contains(exec::FILE_PLACEHOLDER))
 }
 
-/// Runs a step of a draft on a blocking thread.
+/// Runs one method of a [`FileDraft`] on a blocking thread.
 async fn run_draft_step<T: Send + 'static>(
     draft: &Arc<FileDraft>,
     step: fn(&FileDraft) -> io::Result<T>,
@@ -426,7 +428,7 @@ async fn run_draft_step<T: Send + 'static>(
     run_blocking_at(draft.path(), move || step(&own)).await
 }
 
-/// Like [`run_draft_step`], for any step. Prefixes errors with the path.
+/// Runs `step` on a blocking thread, and prefixes its error with `path`.
 async fn run_blocking_at<T: Send + 'static>(
     place: &Path,
     step: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -47,8 +47,8 @@ pub(super) fn publish(root: &Path, token: &str, text: Option<String>) -> io::Res
     if !draft.differs()? {
         return Ok(false);
     }
-    // Listing fails if the directory has too many entries, so the agent cannot fill the disk with
-    // responses.
+    // The listing only enforces a limit: it fails if the directory has too many entries, so the
+    // agent cannot fill the disk with responses.
     nofollow::list_names(&folder)?;
     draft.prepare()?;
     draft.install()?;

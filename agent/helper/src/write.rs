@@ -161,7 +161,8 @@ impl FileDraft {
         self.write_as(&self.sibling_name("new"))
     }
 
-    /// Writes the file directly to its destination. For a new directory that has no readers yet.
+    /// Writes the file directly to its destination, not atomically. Use only in a new directory
+    /// that has no readers yet.
     pub(super) fn create(&self) -> io::Result<()> {
         self.write_as(&self.name)
     }
@@ -216,7 +217,8 @@ impl FileDraft {
             self.unlink(&last)?;
         } else {
             renameat(&self.folder, &last, &self.folder, &self.name)?;
-            // If both names link to the same file, `rename` leaves both in place.
+            // Remove the backup name explicitly, because `rename` does nothing if both names link
+            // to the same file.
             self.unlink(&last)?;
         }
         Ok(fsync(&self.folder)?)

@@ -34,8 +34,8 @@ impl Clock {
         Self { start: Instant::now(), wall: WallSource::Since(wall_ms) }
     }
 
-    /// Returns whether this is the clock of a simulated host, which shares its thread with all
-    /// others.
+    /// Returns whether this clock belongs to a simulated host. All simulated hosts run on one
+    /// thread.
     pub fn is_simulated(&self) -> bool {
         matches!(self.wall, WallSource::Since(_))
     }

@@ -42,7 +42,7 @@ pub fn begin(filter: &str) -> Result<Filter, FilterError> {
     let (targets, handle) = reload::Layer::new(parse_filter(filter)?);
     let registry = tracing_subscriber::registry().with(targets);
     let stderr = layer().with_writer(io::stderr);
-    // A second call finds the first one's subscriber in place, and leaves it there.
+    // `try_init` fails if a global subscriber is already installed. That one is then kept.
     let _ = if to_journal() {
         registry.with(stderr.event_format(JournalLine)).try_init()
     } else {
@@ -57,8 +57,8 @@ pub enum FilterError {
     /// A part of the filter cannot be parsed.
     #[error(transparent)]
     Malformed(#[from] ParseError),
-    /// A bare word that is not a level. Parsed as a module name, it would silence all other
-    /// modules.
+    /// The filter contains a bare word that is not a log level. It is rejected because it would be
+    /// parsed as a module name and silence all other modules.
     #[error("{0:?} is no level")]
     NoLevel(String),
 }
@@ -77,8 +77,8 @@ fn parse_filter(filter: &str) -> Result<Targets, FilterError> {
 
 /// Whether stderr is connected to the systemd journal.
 pub fn to_journal() -> bool {
-    // Compare device and inode: the variable may be inherited by a process whose stderr was
-    // redirected.
+    // `JOURNAL_STREAM` is compared with stderr's device and inode, because a process can inherit
+    // the variable although its stderr was redirected.
     let journal_stream = std::env::var("JOURNAL_STREAM").ok();
     let stat = rustix::fs::fstat(io::stderr()).ok();
     journal_stream.zip(stat).is_some_and(|(journal_stream, stat)| {

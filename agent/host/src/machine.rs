@@ -6,8 +6,8 @@ use ring::hmac;
 /// Where systemd keeps the machine's id.
 const MACHINE_ID: &str = "/etc/machine-id";
 
-/// Domain separator. Hashed with the cluster id, so that the machine cannot be recognized in
-/// another cluster or application.
+/// Domain separator for the fingerprint. The cluster id is hashed with it, so that fingerprints
+/// from different clusters or applications cannot be linked.
 const PURPOSE: &[u8] = b"peerage machine 1";
 
 /// How many bytes of the hash are used.

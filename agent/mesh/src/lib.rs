@@ -141,8 +141,8 @@ impl Mesh {
         self.pool.send(peer, Outgoing::Datagram(bytes));
     }
 
-    /// Like [`Mesh::send_datagram`], but does not monitor for an ACK and so wakes no task. The
-    /// caller checks [`Mesh::confirmations`] instead.
+    /// Like [`Mesh::send_datagram`], but starts no task that waits for the ACK. The caller checks
+    /// [`Mesh::confirmations`] instead.
     pub fn send_unwatched(&self, peer: NodeId, bytes: Bytes) {
         match self.pool.peer(peer) {
             Some(peer) => peer.send_datagram(bytes),
@@ -170,9 +170,9 @@ impl Mesh {
     /// Frames on a connection that closes are lost. The caller must repair such losses after
     /// [`Event::Released`] and [`Event::Connected`] respectively.
     ///
-    /// Returns `false` if the frame was dropped: the node is in dial backoff; large data is held
-    /// back and the frame is too large or the queue is full; or the outbox would exceed
-    /// [`OUTBOX_BYTES_MAX`], which also closes the connection.
+    /// Returns `false` if the frame was dropped. That happens during a dial backoff, during an MTU
+    /// black hole if the frame is too large or the queue is full, and if the outbox would exceed
+    /// [`OUTBOX_BYTES_MAX`]. The last case also closes the connection.
     pub fn push(&self, peer: NodeId, frame: Bytes) -> bool {
         self.pool.send(peer, Outgoing::Frame(frame))
     }
@@ -210,8 +210,8 @@ impl Mesh {
         self.pool.dialler.race(peer, ALPN_JOIN, addresses).await
     }
 
-    /// Waits until large data to the peer is held back because of an MTU black hole. A session with
-    /// the peer must then end and reset its stream. Never completes without a connection.
+    /// Waits until an MTU black hole is detected on the path to the peer. A session with the peer
+    /// must then end and reset its stream. Never completes without a connection.
     pub async fn wait_for_black_hole(&self, peer: NodeId) {
         match self.pool.peer(peer) {
             Some(peer) => peer.black_hole.wait_held().await,
@@ -251,8 +251,8 @@ impl Mesh {
         self.pool.abandon(peer);
     }
 
-    /// Clears the dial backoff of a node that is known to be back. If a dial is in progress and
-    /// fails, it is retried.
+    /// Clears the dial backoff of a node that is known to be online again. If a dial is in progress
+    /// and fails, it is retried.
     pub fn reset_backoff(&self, peer: NodeId) {
         self.pool.reset_backoff(peer);
     }
@@ -263,8 +263,8 @@ impl Mesh {
         self.pool.suggest_relay(peer, through);
     }
 
-    /// Re-evaluates all paths after member addresses may have changed, and migrates connections to
-    /// better ones.
+    /// Re-evaluates all paths and migrates connections to better ones. Call it when member
+    /// addresses change.
     pub fn review_paths(&self) {
         self.pool.review_paths();
     }
@@ -297,13 +297,15 @@ impl Mesh {
         self.pool.events.subscribe()
     }
 
-    /// Sets the factor by which this host is running slow. ACK timeouts grow and fewer dials run
-    /// concurrently, so that new connections do not add to the load when all hosts are overloaded.
+    /// Sets this host's overload factor; 1 means that it is not overloaded. A higher factor
+    /// lengthens ACK timeouts and allows fewer concurrent dials, so that reconnects do not add to
+    /// the load.
     pub fn slow_down(&self, multiplier: u32) {
         self.pool.lateness.store(multiplier.max(1), Ordering::Relaxed);
     }
 
-    /// Returns the factor by which this host is running slow; 1 if it keeps up.
+    /// Returns this host's overload factor, by which timeouts are stretched; 1 if it is not
+    /// overloaded.
     pub fn lateness(&self) -> u32 {
         self.pool.lateness.load(Ordering::Relaxed)
     }

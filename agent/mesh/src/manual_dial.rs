@@ -1,4 +1,4 @@
-//! Dials a member at addresses given by the operator, ignoring the known ones.
+//! Dials a member at addresses given by the operator, instead of its known addresses.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Limits concurrent unauthenticated connections, like sshd's `MaxStartups`. The policy is in
 //! `peerage_cluster::preauth`.
 //!
-//! Until a caller authenticates with a hello or an invitation, it may be evicted from its slot in
+//! Until a caller authenticates with a hello or an invitation, it can be evicted from its slot in
 //! favour of another caller.
 
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 /// Number of slots for handshakes and hellos in progress.
 const UNPROVEN_MAX: usize = 256;
 
-/// Number of occupied slots from which callers must first validate their address (QUIC Retry).
+/// Once this many slots are occupied, new callers must first validate their address (QUIC Retry).
 const RETRY_THRESHOLD: usize = 64;
 
 /// Number of slots for join connections that have not yet presented a valid invitation.
@@ -28,8 +28,8 @@ pub(super) const UNVERIFIED_JOINS_MAX: usize = 192;
 const JOINS_MAX: usize = 128;
 const SERVED_MAX: usize = 16;
 
-/// Maximum time that a joiner waits to be served. The joiner has its own timeout and retries after
-/// a refusal.
+/// Maximum time that a joining node waits in the queue. It is refused after that, and retries on
+/// its own.
 const JOIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tracks and limits unauthenticated connections.
@@ -44,7 +44,8 @@ pub(super) struct PreauthLimiter {
     joins: Arc<JoinPermits>,
 }
 
-/// Queue slots and service permits for joiners with a valid invitation.
+/// The semaphores for joining nodes with a valid invitation: one limits how many can queue, the
+/// other how many are served at once.
 #[derive(Debug)]
 struct JoinPermits {
     slots: Arc<Semaphore>,
@@ -105,8 +106,8 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Counts an unauthenticated connection as open until the caller authenticates, or until QUIC frees
-/// the connection and drops this guard with its config.
+/// A guard that counts a connection against the limit on unauthenticated connections. The count
+/// ends when the caller authenticates, or when QUIC frees the connection and so drops the guard.
 #[derive(Debug)]
 pub(super) struct PreauthGuard {
     handshakes: Arc<Mutex<HandshakeLimiter>>,
@@ -186,8 +187,8 @@ impl Drop for PreauthPermit {
     }
 }
 
-/// The slot of a joiner that has not yet presented a valid invitation. [`PendingJoin::into_turn`]
-/// exchanges it for a slot that cannot be evicted.
+/// The slot of a joining node that has not yet presented a valid invitation.
+/// [`PendingJoin::into_turn`] exchanges it for a slot that cannot be evicted.
 #[derive(Debug)]
 pub struct PendingJoin {
     place: PreauthPermit,
@@ -254,8 +255,8 @@ mod tests {
         assert!(limiter.unproven.lock().cancel_tokens.is_empty());
     }
 
-    /// Closed connections use memory until QUIC frees them. Not counting them let an agent grow by
-    /// 58 MB.
+    /// Closed connections use memory until QUIC frees them, so they must count against the limit
+    /// until then.
     #[tokio::test]
     async fn connection_counts_until_authenticated_or_freed() {
         let limiter = PreauthLimiter::new();
@@ -271,7 +272,8 @@ mod tests {
         assert!(enter().is_some());
     }
 
-    /// An IPv6 /56 contains as many /64 networks as there are slots.
+    /// An attacker with an IPv6 /56 has 256 distinct /64 sources, enough to fill every slot. Other
+    /// callers must still get in.
     #[tokio::test]
     async fn flood_from_many_sources_does_not_lock_others_out() {
         let limiter = PreauthLimiter::new();

@@ -78,15 +78,16 @@ impl Mesh {
         !matches!(sent, Err(RpcError::NotConnected | RpcError::NoAnswer))
     }
 
-    /// Returns the path for a connection's remote address. A relayed connection has a synthetic
-    /// address that is meaningless on its own.
+    /// Returns the direct or relayed path for a connection's remote address. The address alone is
+    /// not enough, because a relayed connection has only a placeholder address.
     pub fn path_of(&self, remote: SocketAddr) -> Path {
         self.pool.relays.path(remote)
     }
 
     /// Fetches the hello of `peer` at `address` over a temporary connection that neither side adds
     /// to its pool. Returns `None` if the node does not respond in time or rejects this node. If
-    /// `beside` names another boot with the same key, the hello includes a statement about it.
+    /// `other_boot` identifies another agent run with the same key, the hello includes the peer's
+    /// statement about that run.
     pub async fn fetch_hello(
         &self,
         peer: NodeId,

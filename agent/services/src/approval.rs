@@ -6,8 +6,9 @@ use peerage_model::approval;
 use peerage_model::certs::Catalog;
 use peerage_node::membership::Membership;
 
-/// Checks that the destination of the secrets of `path` is approved, and that it is the one in the
-/// job's snapshot. `is_current` gets a catalog with the stored document and its `records`.
+/// Checks that the destination to which the secrets of `path` would be sent is approved, and is
+/// still the one that the calling job read. `is_current` makes that comparison. It gets a catalog
+/// with the stored document and its `records`.
 pub(crate) async fn check(
     membership: &Membership,
     path: String,

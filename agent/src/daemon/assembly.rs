@@ -27,7 +27,7 @@ use crate::peer_auth::gate::NodeGate;
 use crate::peer_auth::seed::serve_joiners;
 use crate::store::{RecoveredState, Store, StoreError, Write};
 
-/// Capacities of the inbound queues, per kind of traffic.
+/// Capacities of the queues for incoming mesh traffic, one for each kind of traffic.
 const DATAGRAMS_MAX: usize = 1024;
 const MESSAGES_MAX: usize = 256;
 const DIGESTS_MAX: usize = 64;
@@ -49,37 +49,37 @@ pub struct HostEnv {
     pub addresses: watch::Receiver<Vec<Address>>,
     /// The clock.
     pub clock: Clock,
-    /// Samples the host's metrics.
+    /// The function that samples the host's metrics.
     pub look: HostSampler,
     /// Maximum number of members that this node keeps connections to.
     pub connections: usize,
-    /// Reads the host's network state.
+    /// The function that reads the host's network state.
     pub network: NetworkStateFn,
-    /// The mesh's socket.
+    /// The UDP socket for cluster traffic.
     pub underlay: Underlay,
-    /// Binds additional sockets.
+    /// The function that binds additional UDP sockets.
     pub bind: Bind,
-    /// The store.
+    /// The node's persistent storage.
     pub store: Store,
     /// The state recovered from disk at startup.
     pub image: RecoveredState,
-    /// Where the key is stored; `None` if it exists only in memory.
+    /// The location of the node's key file, or `None` if the key exists only in memory.
     pub key_place: Option<KeyLocation>,
 }
 
-/// A running agent.
+/// A started agent: the node, and the inbound channels that the caller has to serve.
 pub struct AssembledAgent {
-    /// The node.
+    /// The handle to the running node.
     pub node: Arc<Node>,
     /// API calls that other members forward to this node.
     pub calls: Calls,
-    /// Messages from other members about notification delivery.
+    /// Messages with which other members coordinate the delivery of notifications.
     pub dispatches: mpsc::Receiver<Message>,
-    /// Sessions of members that need ACME challenges answered.
+    /// Incoming streams from members that ask this node to help with ACME challenges.
     pub challenges: mpsc::Receiver<Session>,
-    /// Requests from members about guests.
+    /// Incoming requests from other members about guests (VMs and containers).
     pub inquiries: mpsc::Receiver<Session>,
-    /// Receives the cause if the disk fails permanently.
+    /// Receives an error message if the disk fails permanently.
     pub breaks: mpsc::Receiver<Arc<str>>,
 }
 
@@ -165,8 +165,8 @@ pub async fn assemble(context: HostEnv) -> anyhow::Result<AssembledAgent> {
     Ok(AssembledAgent { node, calls, dispatches, challenges, inquiries, breaks })
 }
 
-/// Returns the boot number of this start. It exceeds all earlier ones, even if the disk was rolled
-/// back.
+/// Returns the boot number, which identifies this run of the agent. It is at least the current Unix
+/// time in seconds, so it exceeds all earlier numbers even if the disk was rolled back.
 fn next_boot_number(image: &RecoveredState, clock: Clock) -> u64 {
     let before = image.meta.get(META_BOOT).and_then(|boot| boot.as_slice().try_into().ok());
     let before = before.map_or(0, u64::from_be_bytes);
@@ -203,7 +203,7 @@ mod tests {
     use crate::notices::testing::{emitted_events, notices};
     use crate::store::{Damage, Disk, MemoryDisk, Report};
 
-    /// A disk that loses a block while the agent runs.
+    /// A test disk whose integrity check reports a damaged block while the flag is set.
     struct BitRotDisk(MemoryDisk, Arc<AtomicBool>);
 
     impl Disk for BitRotDisk {

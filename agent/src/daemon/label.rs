@@ -1,5 +1,5 @@
-//! Maintains the label next to the journal that identifies the data directory: the node's name and
-//! its cluster.
+//! Keeps the label of the data directory up to date. The label is a small file next to the journal
+//! that records the node's name and its cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,15 @@ use tracing::warn;
 use crate::node::Node;
 use crate::store::{Label, Store, StoreError};
 
-/// Delay before a new boot number is written, so that it does not compete with startup I/O.
+/// Delay before the label is rewritten if only the boot number, which identifies this run of the
+/// agent, has changed. The delay keeps the write from competing with startup I/O.
 const BOOT_WRITE_DELAY: Duration = Duration::from_secs(2);
 
-/// Writes the node's name and cluster now and whenever they change.
+/// Writes the node's name and cluster to the label file, now and whenever they change.
 ///
-/// `kept` is the existing label. If only the boot number differs, the write is delayed. That is
-/// safe because the clock provides a lower bound, so no boot number is reused.
+/// `stored_label` is the label on disk. If only its boot number (which identifies a run of the
+/// agent) is out of date, the write is delayed. A crash in between cannot cause a boot number to be
+/// reused, because new ones are never lower than the current time.
 pub(super) async fn maintain(node: Arc<Node>, store: Store, mut kept: Option<Label>) {
     let mut memberships = node.watch_membership();
     let settled = sleep(BOOT_WRITE_DELAY);
@@ -27,7 +29,8 @@ pub(super) async fn maintain(node: Arc<Node>, store: Store, mut kept: Option<Lab
         let membership = memberships.borrow_and_update().clone();
         let roster = membership.as_ref().map(|membership| {
             let mut views = membership.replica.views();
-            // The current roster is read below.
+            // Mark the current roster as seen, because it is read below. Only later changes should
+            // wake the loop.
             views.mark_unchanged();
             views
         });
@@ -35,7 +38,9 @@ pub(super) async fn maintain(node: Arc<Node>, store: Store, mut kept: Option<Lab
             .as_ref()
             .map(|membership| (membership.datacenter, membership.roster().datacenter_name.clone()));
         let mut can_defer = false;
-        // A node isolated because of a duplicate identity has no membership, but keeps its label.
+        // Leave the label unchanged if the node has isolated itself because another host uses the
+        // same identity. Such a node has no membership, but its label should still name its
+        // cluster.
         if membership.is_some() || !node.has_duplicate_identity() {
             let label = label(&node, datacenter);
             can_defer = !settled.is_elapsed()

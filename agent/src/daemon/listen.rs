@@ -1,4 +1,4 @@
-//! Binds the sockets of the mesh and the web UI, and explains failures.
+//! Binds the sockets for cluster traffic and for the web UI, and explains bind failures.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -15,8 +15,8 @@ use crate::mesh::Underlay;
 use crate::node::META_PORT;
 use crate::store::RecoveredState;
 
-/// Binds the mesh's socket. With port 0, the previous port is tried first, since other nodes look
-/// for the agent there.
+/// Binds the UDP socket for cluster traffic. If the configured port is 0, the port of the previous
+/// run is tried first, because other nodes still expect the agent there.
 pub(super) fn bind(listen: Listen, image: &RecoveredState) -> anyhow::Result<Underlay> {
     let port = image.meta.get(META_PORT).and_then(|port| port.as_slice().try_into().ok());
     let mut candidates = listen.candidates();
@@ -39,7 +39,7 @@ pub(super) fn bind(listen: Listen, image: &RecoveredState) -> anyhow::Result<Und
     Err(failure.unwrap_or_else(|| anyhow::anyhow!("there is no address to listen on")))
 }
 
-/// Binds the port of the web UI. If that fails, the agent runs without it.
+/// Binds the port of the web UI. If that fails, the agent runs without a web UI.
 pub(super) async fn bind_web(
     config: &WebConfig,
     listen: Listen,

@@ -1,5 +1,5 @@
-//! The agent process and its composition root. It depends on every component, and none depends on
-//! it.
+//! The agent process: creates all components, connects them and runs them until shutdown. No other
+//! module depends on this one.
 
 mod assembly;
 mod label;
@@ -55,23 +55,24 @@ pub use offline::{become_owner, become_owner_with, reset_identity, restore_ident
 
 pub use crate::compat::daemon::*;
 
-/// The backup reader for the CLI.
+/// The functions with which the CLI reads backup files.
 pub const BACKUPS: Backups = Backups { look: inspect_backup, ask: query_backup };
 
 /// The path of the host's group database.
 const GROUP_FILE: &str = "/etc/group";
 
-/// Maximum number of blocking threads, for file I/O and the host's resolver. The systemd unit's
-/// limit is derived from it.
+/// Maximum number of blocking threads, for file I/O and the host's resolver. The task limit in the
+/// systemd unit is derived from this number.
 const BLOCKING_THREADS_MAX: usize = 16;
 
-/// Timeout for blocking threads at shutdown. Everything important is on disk by then.
+/// Time to wait for blocking threads at shutdown. It can be short, because all important data is
+/// already on disk.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a running agent exits.
 #[derive(Debug, PartialEq, Eq)]
 enum ShutdownReason {
-    /// A signal requested it, or the disk failed permanently.
+    /// A signal asked the agent to stop, or the disk failed permanently.
     Stop,
     /// The host has a new identity, and the agent restarts with it.
     IdentityReset,
@@ -91,7 +92,7 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
         .context("the runtime could not be started")?;
     let join = config.join.clone();
     let ending = runtime.block_on(serve(config, reload));
-    // Do not wait long for a pending lookup in the host's resolver.
+    // Limit the wait, because a blocking thread can be stuck in a DNS lookup.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     match ending? {
         ShutdownReason::Stop => Ok(()),
@@ -106,8 +107,8 @@ pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
 }
 
 async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason> {
-    // Install the signal handlers first: once other nodes can see the agent, it must send a leave
-    // message when it is stopped.
+    // Install the signal handlers first. Once other nodes can see this agent, a signal must make it
+    // send a leave message instead of killing it.
     let mut signals = Signals::catch(reload).context("the signals cannot be caught")?;
     let clock = Clock::start();
     let folder = Arc::new(Folder::open(&config.data_dir)?);
@@ -175,7 +176,7 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason>
     let router = http::router(agent, pages, shutdown.clone());
     let (notices, names) = (node.notices().clone(), node.mesh().names().clone());
 
-    // Spawn the tasks that run alongside the node's own.
+    // Spawn the daemon's background tasks and HTTP servers.
     tokio::spawn(label::maintain(node.clone(), store, about.map(|about| about.label)));
     tokio::spawn(watch_descriptors(notices.clone(), socket.watch_fd_exhaustion()));
     let serving_web = match web {
@@ -229,7 +230,8 @@ async fn serve(config: Config, reload: Reload) -> anyhow::Result<ShutdownReason>
     }
 }
 
-/// Publishes the port of the web UI in the node metadata, for every cluster that this node joins.
+/// Publishes the port of the web UI in this node's gossiped metadata, and does so again whenever
+/// the node joins a cluster.
 async fn publish_web_port(mut memberships: watch::Receiver<Option<Arc<Membership>>>, port: u16) {
     loop {
         if let Some(membership) = &*memberships.borrow_and_update() {
@@ -241,8 +243,8 @@ async fn publish_web_port(mut memberships: watch::Receiver<Option<Arc<Membership
     }
 }
 
-/// Logs the node's name and addresses at startup, and warns if the configured name differs from its
-/// member name.
+/// Logs the node's name and addresses at startup. Warns if the configured name differs from the
+/// name that the node has in its cluster.
 fn log_started(node: &Node, configured: Option<NodeName>) {
     let addresses: Vec<_> = node.addresses().iter().map(Address::to_string).collect();
     let is_member = node.membership().is_some();
@@ -275,11 +277,12 @@ fn certificate(
     WebCertificate::new(source, kept, store, clock)
 }
 
-/// Returns the names and addresses at which browsers reach the web UI listening on `at`, the node's
-/// name first.
+/// Returns the DNS names and IP addresses to put in the certificate of the web UI, starting with
+/// the node's name.
 fn certificate_names(node: &Node, at: Option<SocketAddr>) -> Vec<String> {
     let mut names = vec![node.name()];
-    // A name with a `~` suffix, which disambiguates two nodes of the same name, is not a hostname.
+    // Skip a node name that contains `~`. That suffix distinguishes two nodes with the same name,
+    // and is not valid in a hostname.
     names.retain(|name| !name.contains('~'));
     names.push(config::host_name());
     names.extend(at.map(|at| at.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));

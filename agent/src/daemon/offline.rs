@@ -1,5 +1,5 @@
-//! Offline commands on the data directory of a stopped agent: switching to its owner, resetting the
-//! identity, and restoring one from a backup.
+//! Commands that work directly on the data directory of a stopped agent. They switch to the user
+//! who owns the directory, then reset the node's identity or restore it from a backup.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -21,22 +21,23 @@ use crate::host::config;
 use crate::node::{reset_stopped, restore_identity_offline};
 use crate::store;
 
-/// The variable in which `sudo` passes the calling user.
+/// The environment variable in which `sudo` passes the name of the calling user.
 const SUDO_USER: &str = "SUDO_USER";
 
-/// If run by root, re-executes this command as the owner of the data directory. The files written
-/// there must belong to the agent, which is not root on a packaged host. Returns if no switch is
-/// needed.
+/// If run by root, re-executes this command as the owner of the data directory. Files written there
+/// must belong to the agent's user, which is not root in a packaged installation. Returns only if
+/// no switch is needed.
 ///
 /// # Errors
-/// If the directory is not an agent's or is unreadable, or the switch fails. The error says what to
-/// do instead.
+/// If the directory is unreadable or holds no agent data, or the switch fails. The error says what
+/// to do instead.
 pub fn become_owner(folder: &Path) -> Result<(), ApiError> {
     exec_as_owner(folder, &check_data_dir(folder)?, reexec_command)
 }
 
-/// Like [`become_owner`], for a command that restores a backup into a possibly empty directory. The
-/// owner may be unable to read the backup, so it is passed on stdin.
+/// Re-executes a restore command as the owner of the data directory, like [`become_owner`], but
+/// accepts an empty directory. The backup is passed on stdin, because the owner might not have
+/// permission to read it.
 ///
 /// # Errors
 /// Same as [`become_owner`], or if the backup cannot be read.
@@ -79,15 +80,16 @@ fn exec_as_owner(
         return Ok(());
     }
     let owner = found.uid();
-    // The new process has no root privileges: supplementary groups are dropped by default too.
+    // When `uid` is set, `Command` also drops root's supplementary groups, so the new process keeps
+    // no root privileges.
     let error = command().uid(owner).gid(found.gid()).exec();
     let message = format!("{} belongs to user {owner}: {error}", folder.display());
     Err(ApiError::new(ErrorCode::Failed, message)
         .hint(format!("run this command as that user: `sudo -u '#{owner}' peerage ...`")))
 }
 
-/// Returns whether this process may write to the directory as its current user. Root must not write
-/// to another user's directory.
+/// Returns whether this process can write to the data directory without switching user. Root must
+/// switch if another user owns the directory.
 fn may_write_as_is(found: &Metadata) -> bool {
     !rustix::process::geteuid().is_root() || found.uid() == 0
 }

@@ -15,7 +15,7 @@ use std::process::Command;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-/// The option that takes Join Information.
+/// The command-line option that takes Join Information.
 const JOIN: &str = "--join";
 
 /// The option value that means "read it from stdin".
@@ -29,8 +29,8 @@ pub fn reexec_command() -> Command {
     self_command(std::env::args_os())
 }
 
-/// Returns a command that runs this program with the same arguments, except that the file `named`
-/// is passed on stdin and `--yes` is added.
+/// Returns a command that runs this program again with `file` as its stdin. The argument
+/// `path_argument` is replaced by `-`, and `--yes` is added.
 pub fn reexec_command_with_file(named: &Path, file: File) -> Command {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(at) = arguments.iter().rposition(|argument| argument == named.as_os_str()) {
@@ -44,12 +44,13 @@ pub fn reexec_command_with_file(named: &Path, file: File) -> Command {
     again
 }
 
-/// Re-executes this program. If the arguments contain a token, `token` is passed on stdin instead.
-/// Returns only on failure, in which case nothing has changed.
+/// Re-executes this program so that the join token no longer appears in its arguments: `token` is
+/// passed on stdin instead. Returns only on failure, in which case nothing has changed.
 pub fn reexec_with_token(token: &str) -> io::Error {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let mut command = self_command(without_token(&arguments).into_iter());
-    // A token from the environment is inherited unchanged.
+    // Pass the token on stdin only if it came from `--join`. A token from an environment variable
+    // is inherited as it is.
     if arguments.iter().any(|argument| is_join(argument)) {
         match memory_file(token) {
             Ok(memory) => command.stdin(memory),

@@ -13,7 +13,8 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-/// Reloads the configuration and describes the result.
+/// A callback that reloads the configuration, and returns a summary or an error message for the
+/// log.
 pub type Reload = Box<dyn FnMut() -> Result<String, String> + Send>;
 
 /// How the agent reacts to a signal.
@@ -21,11 +22,13 @@ pub type Reload = Box<dyn FnMut() -> Result<String, String> + Send>;
 enum SignalAction {
     /// Stop gracefully.
     Stop,
-    /// Reload the configuration, or stop if the agent runs on a terminal, which has hung up.
+    /// Reload the configuration. If the agent runs on a terminal, stop instead, because there
+    /// SIGHUP means that the terminal was closed.
     Hangup,
     /// Log the signal and continue.
     Log,
-    /// Ignore the signal: it accompanies a failure that is reported anyway.
+    /// Ignore the signal without logging, because the operation that caused it reports its own
+    /// error.
     Ignore,
 }
 
@@ -39,13 +42,14 @@ const SIGNALS: [(&str, Signal, SignalAction); 14] = [
     ("SIGALRM", Signal::ALARM, SignalAction::Log),
     ("SIGTERM", Signal::TERM, SignalAction::Stop),
     ("SIGXCPU", Signal::XCPU, SignalAction::Log),
-    // With this caught, a write beyond the file size limit fails as on a full disk.
+    // Catching SIGXFSZ makes a write beyond the file size limit return an error instead of killing
+    // the process.
     ("SIGXFSZ", Signal::XFSZ, SignalAction::Ignore),
     ("SIGVTALRM", Signal::VTALARM, SignalAction::Log),
     ("SIGIO", Signal::IO, SignalAction::Log),
     ("SIGSTKFLT", Signal::STKFLT, SignalAction::Log),
     ("SIGPROF", Signal::PROF, SignalAction::Log),
-    // The power is about to fail.
+    // SIGPWR announces a power failure, so stop gracefully.
     ("SIGPWR", Signal::POWER, SignalAction::Stop),
 ];
 
@@ -53,7 +57,8 @@ const SIGNALS: [(&str, Signal, SignalAction); 14] = [
 pub struct Signals {
     caught: mpsc::Receiver<(&'static str, SignalAction)>,
     reload: Reload,
-    /// Whether the agent runs on a terminal, which may hang up.
+    /// Whether the agent runs on a terminal. If so, SIGHUP stops it instead of reloading the
+    /// configuration.
     on_terminal: bool,
 }
 

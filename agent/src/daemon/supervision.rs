@@ -11,11 +11,12 @@ use tracing::warn;
 
 use crate::node::Node;
 
-/// Refresh interval of the status line.
+/// Interval at which the status text shown by `systemctl status` is refreshed.
 const STATUS_EVERY: Duration = Duration::from_secs(5);
 
-/// Signals readiness, then reports until the task is aborted. The watchdog is fed only while the
-/// replica responds, so systemd restarts an agent that hangs.
+/// Notifies systemd that the agent is ready, then sends status updates and watchdog keep-alives
+/// until the task is aborted. Keep-alives are sent only while the settings replica responds, so
+/// systemd restarts an agent that hangs.
 pub(super) async fn report(node: Arc<Node>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
@@ -49,7 +50,8 @@ pub(super) fn notify_stopping() {
 
 async fn ping_replica(node: &Node) {
     if let Some(membership) = node.membership() {
-        // An error also counts as a response: the membership is just ending.
+        // The result is ignored. An error only means that the node is leaving its cluster, not that
+        // the replica hangs.
         let _ = membership.replica.read(|_| ()).await;
     }
 }

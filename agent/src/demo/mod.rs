@@ -29,13 +29,15 @@ use temp_dir::DemoTempDir;
 /// Timeout for one step, such as waiting until all nodes see each other alive.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Polling interval of a waiting step, and thus the resolution of the measured times.
+/// Interval at which a demo step polls for its result. It limits the resolution of the measured
+/// times.
 const POLL: Duration = Duration::from_millis(2);
 
 /// The name of the demo cluster.
 const DATA_CENTER: &str = "demo";
 
-/// The document paths: one is written while the first node runs, one while it is down.
+/// The paths of the two documents that the demo writes: the first while all nodes run, the second
+/// while the first node is down.
 const DOCUMENTS: [&str; 2] = ["shares/nas1", "shares/nas2"];
 
 /// The options of the demo.
@@ -53,7 +55,8 @@ pub struct Options {
 /// If the demo cannot start or a step fails. After a failed step, the tail of each agent's log is
 /// printed to stderr.
 pub fn run(options: Options) -> anyhow::Result<()> {
-    // Use one thread: the agents die with the thread that started them.
+    // Use a single-threaded runtime, because the kernel kills each agent process when the thread
+    // that spawned it exits.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut stop = StopSignal::new()?;
@@ -75,7 +78,8 @@ pub fn run(options: Options) -> anyhow::Result<()> {
     })
 }
 
-/// The agents and their directory. `nodes` is declared first so that it is dropped first.
+/// The agents of the demo and their temporary directory. `nodes` is declared first, so that the
+/// agents are killed before the directory is removed.
 #[derive(Debug)]
 struct Demo {
     nodes: Vec<Node>,
@@ -145,7 +149,8 @@ impl Demo {
         self.restart_founder().await
     }
 
-    /// Kills the first node. The others detect it and write without it.
+    /// Kills the first node, waits until the others see it as down, and writes a document without
+    /// it.
     async fn kill_founder_and_write(&mut self) -> anyhow::Result<()> {
         let clock = StepTimer::start();
         self.nodes[0].kill().await?;
@@ -256,7 +261,7 @@ async fn wait_for_state(nodes: &[Node], names: &[&str], state: MemberState) -> a
     .await
 }
 
-/// Polls until `look` returns true, for at most [`STEP_TIMEOUT`].
+/// Polls until `condition` returns true, for at most [`STEP_TIMEOUT`].
 async fn poll_until(
     what: &str,
     mut look: impl AsyncFnMut() -> anyhow::Result<bool>,

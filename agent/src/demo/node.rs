@@ -129,7 +129,7 @@ impl Node {
         let Some(mut child) = self.child.take() else { return };
         let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(pid) = pid {
-            // It may have exited already.
+            // An error is ignored, because the process might have exited already.
             let _ = kill_process(pid, Signal::TERM);
         }
         if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
@@ -165,7 +165,8 @@ impl Node {
     }
 }
 
-/// Makes the kernel kill the process when the thread that starts it ends, however it ends.
+/// Arranges for the kernel to kill the child process when the thread that spawned it exits for any
+/// reason.
 #[allow(unsafe_code)]
 fn die_with_parent(command: &mut Command) {
     let bind = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);

@@ -7,13 +7,13 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 
 use tempfile::TempDir;
 
-/// A shell script that removes the directory once this process has exited. It reads from a pipe
-/// that only this process holds open, so it sees EOF however the process ends. The agents die at
-/// the same time and may still write briefly, so the script retries a bounded number of times.
+/// A shell script that removes the demo's directory once this process has exited. It waits for EOF
+/// on a pipe that only this process holds open, so it also runs after a crash. It retries a bounded
+/// number of times, because the dying agents might still be writing.
 const SWEEP: &str = r#"cat; n=0; while [ -e "$0" ] && [ $n -lt 100 ]; do rm -rf "$0"; n=$((n+1)); \
 [ -e "$0" ] && sleep 0.1; done"#;
 
-/// The directory. It is removed on drop.
+/// The demo's temporary directory, which is removed on drop.
 #[derive(Debug)]
 pub(super) struct DemoTempDir {
     path: TempDir,
@@ -30,7 +30,8 @@ impl DemoTempDir {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C on the terminal must stop the demo, but not the cleanup process.
+            // Use a separate process group, so that Ctrl-C on the terminal stops the demo but not
+            // the cleanup process.
             .process_group(0)
             .spawn()?;
         let pipe = sweeper.stdin.take();
@@ -45,7 +46,7 @@ impl DemoTempDir {
 impl Drop for DemoTempDir {
     fn drop(&mut self) {
         drop(self.pipe.take());
-        // Wait until the sweeper has removed the directory.
+        // Wait until the cleanup process has removed the directory.
         let _ = self.sweeper.wait();
     }
 }

@@ -42,32 +42,34 @@ use crate::node::{KeyLocation, Node, OwnName};
 use crate::store::{MemoryDisk, RecoveredState, Store};
 use crate::web;
 
-/// The configuration layer that is reported as the source of an agent's link.
+/// The configuration file that a test agent reports as the source of its address.
 pub(super) const LAYER: &str = "/etc/peerage/peerage.toml";
 
 /// The variants of a test agent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Variant {
     Plain,
-    /// An older version that does not support forwarded calls.
+    /// An agent that acts like an older version, which does not accept API calls forwarded by other
+    /// nodes.
     Older,
-    /// Its host has the stopped LXC container `web`.
+    /// An agent whose host has a stopped LXC container named `web`.
     WithGuest,
 }
 
-/// An agent with its socket.
+/// An in-process agent under test, with the Unix socket on which it serves the API.
 pub(super) struct Agent {
     pub(super) node: Arc<Node>,
     pub(super) socket: PathBuf,
     /// The HTTPS address.
     pub(super) web: SocketAddr,
     served: api::Agent,
-    /// Cancels the tasks that keep running while the socket is closed.
+    /// Cancelled on drop. It stops the tasks, such as the HTTPS server, that keep running while the
+    /// Unix socket is closed.
     lifetime: CancellationToken,
     shutdown: CancellationToken,
     serving: Option<JoinHandle<()>>,
-    /// Receives the identity resets on which a daemon would restart. Held only to keep the channel
-    /// open.
+    /// The channel on which the node reports an identity reset, which would restart a real daemon.
+    /// It is held only to keep the channel open.
     _renewals: mpsc::Receiver<()>,
     folder: tempfile::TempDir,
 }
@@ -98,18 +100,20 @@ impl Agent {
         (first, second)
     }
 
-    /// Starts another agent and joins it to this one's cluster. Both see all members alive.
+    /// Starts another agent, joins it to this agent's cluster, and waits until both see all members
+    /// as alive.
     pub(super) async fn with_member(&self, name: &str) -> Self {
         self.admit(Self::start_named(name, PathBuf::new(), Variant::Plain).await).await
     }
 
-    /// Like [`with_member`](Self::with_member), but the other agent does not support forwarded
-    /// calls.
+    /// Adds a member like [`with_member`](Self::with_member), but the new agent does not accept
+    /// forwarded API calls.
     pub(super) async fn with_older_member(&self, name: &str) -> Self {
         self.admit(Self::start_named(name, PathBuf::new(), Variant::Older).await).await
     }
 
-    /// Like [`with_member`](Self::with_member), but the other agent has the stopped guest `lxc:web`.
+    /// Adds a member like [`with_member`](Self::with_member), but the new agent has a stopped
+    /// guest, `lxc:web`.
     pub(super) async fn with_host_of_guest(&self, name: &str) -> Self {
         self.admit(Self::start_named(name, PathBuf::new(), Variant::WithGuest).await).await
     }
@@ -126,7 +130,8 @@ impl Agent {
 
     async fn start_named(name: &str, groups: PathBuf, variant: Variant) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        // Another user must be able to reach the socket.
+        // Make the directory accessible to all, so that tests can connect to the socket as another
+        // user.
         std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let (replaced, renewals) = mpsc::channel(1);
         let place = KeyLocation { folder: folder.path().to_owned(), replaced };
@@ -227,7 +232,7 @@ impl Agent {
         self.served.serve(&Caller::Process(root), operation).await.unwrap()
     }
 
-    /// Merges a concurrent write of a field by `other`, which creates a conflict.
+    /// Creates a conflict on a field by merging a concurrent write signed by `other`.
     pub(super) async fn inject_conflict(
         &self,
         other: &Self,
@@ -269,7 +274,8 @@ impl Agent {
         until("both know the same rights", || access(self) == access(other)).await;
     }
 
-    /// Waits until `count` clients watch the settings, not counting the agent's own consumers.
+    /// Waits until `count` clients are watching the settings. The agent's own internal watcher is
+    /// not counted.
     pub(super) async fn wait_for_watchers(&self, count: usize) {
         until("the watchers are there", || self.node.changes().followers() == count + 1).await;
     }
@@ -304,7 +310,8 @@ impl Agent {
         tokio::task::spawn_blocking(exchange).await.unwrap()
     }
 
-    /// Sends a request with a body that may be empty.
+    /// Sends an HTTP request over the Unix socket and returns the response. `line` is the method
+    /// and path, and `body` can be empty.
     pub(super) async fn request(&self, line: &str, body: &str) -> Reply {
         self.send(request(line, &[], body)).await
     }
@@ -348,7 +355,8 @@ impl Drop for Agent {
     }
 }
 
-/// Declines all calls, like a mesh that does not know the stream kind.
+/// Declines every forwarded API call, as an older agent that does not know this kind of stream
+/// would.
 async fn decline_calls(mut calls: Calls) {
     while let Some(call) = calls.next().await {
         call.decline(StreamCode::UnknownKind);

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use super::agent::Agent;
 
-/// Starts two members, and makes malicious changes on the second, compromised one.
+/// Starts a cluster of two members, and makes malicious changes on the second one as if it were
+/// compromised.
 async fn compromised_pair() -> (Agent, Agent) {
     let (honest, owned) = Agent::pair().await;
     for words in ["dns/lan server=10.0.0.1 port=53", "dns/wan server=10.0.0.2"] {

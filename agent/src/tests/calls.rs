@@ -26,8 +26,8 @@ async fn calls_are_forwarded_to_the_named_node() {
     let reply = first.request("GET /api/v1/nodes/pve-2/members", "").await;
     assert!(reply.head.contains("x-peerage-node: pve-2"), "{reply:?}");
     assert_eq!(reply.json().as_array().unwrap().len(), 2);
-    // The target's `Connection` header is not passed on, or each call would close the caller's
-    // connection.
+    // The forwarding node must drop the target's `Connection` header, or each forwarded call would
+    // close the caller's connection.
     let line = "GET /api/v1/nodes/pve-2/status HTTP/1.1\r\nhost: x\r\n\r\n";
     let last = "GET /api/v1/status HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     let both = first.send(format!("{line}{last}")).await;

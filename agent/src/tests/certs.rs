@@ -1,5 +1,5 @@
-//! Tests of certificates through the CLI and the web UI, with the internal CA. The ACME tests need
-//! a real CA and are among the system tests.
+//! Tests of certificates through the CLI and the web UI, using the internal CA. Tests of ACME need
+//! a real CA, so they are in the system tests.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -36,9 +36,9 @@ async fn cert_is_deployed_renewed_on_one_node_and_removed() {
     assert_eq!(first.run("cert show db").await.exit, Exit::NotFound);
 }
 
-/// A member may learn of the CA just before it receives the key that decrypts the first secret. It
-/// must not report its certificate as failing, which would make `cert add` on the other node exit
-/// with 1.
+/// A member can learn of the CA shortly before it receives the key that decrypts the CA's private
+/// key. It must not report its certificate as failing in that window, or `cert add` on the other
+/// node would exit with code 1.
 #[tokio::test]
 async fn member_awaiting_the_ca_key_reports_no_failure() {
     let (first, second) = Agent::pair().await;
@@ -150,7 +150,8 @@ async fn import_recognises_certbot_acme_sh_and_pve() {
         wait_for_output(&agent, &format!("cert show {}", expected[0]), "all done").await;
     }
 
-    // A mismatched key fails only the import of its own certificate.
+    // A key that does not match its certificate fails that import only. The other certificates are
+    // still imported.
     let broken = root.join("certbot/live/broken");
     write_cert_files(&broken, "fullchain.pem", "privkey.pem");
     write_cert_files(&broken, "other.pem", "privkey.pem");
@@ -248,7 +249,7 @@ async fn wait_for_output(agent: &Agent, words: &str, text: &str) {
     }
 }
 
-/// Returns a self-signed chain and its key, in PEM.
+/// Generates a self-signed certificate and its key, in PEM.
 pub(super) fn self_signed() -> (String, String) {
     let made = rcgen::generate_simple_self_signed(["shop.example.org".to_owned()]).unwrap();
     (made.cert.pem(), made.signing_key.serialize_pem())

@@ -1,4 +1,5 @@
-//! Tests of the CLI's contract with users and scripts.
+//! Tests of the CLI behaviour that users and scripts rely on: output streams, formats and exit
+//! codes.
 
 use peerage_proto::api::Exit;
 use serde_json::{Value, json};
@@ -8,7 +9,7 @@ use super::{SharedBuffer, run_on, until};
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
-/// An interactive terminal on all three streams.
+/// A setup in which stdin, stdout and stderr are all terminals.
 pub(super) const TERMINAL: Terminal = Terminal { out: true, err: true, input: true };
 
 #[tokio::test]
@@ -193,7 +194,8 @@ async fn members_watch_prints_only_changes() {
     let state = |list: &Value| list[1]["state"].as_str().map(str::to_owned);
     let story = async {
         until("the members are printed", || !lists().is_empty()).await;
-        // The guest inventory replicator also follows the events.
+        // Expect two subscribers: the command under test, and the agent's own task that replicates
+        // the guest inventory.
         until("the events are followed", || agent.node.events().followers() == 2).await;
         other.stop().await;
         let is_down = || lists().last().and_then(state).as_deref() == Some("down");

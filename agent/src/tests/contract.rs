@@ -1,5 +1,5 @@
-//! Checks that every API operation responds. The tests iterate over the operation table, so none is
-//! missed.
+//! Checks that every API operation responds. The tests iterate over the list of all operations, so
+//! a new operation is covered automatically.
 
 use std::pin::Pin;
 use std::thread;
@@ -16,8 +16,8 @@ use super::example::{Examples, example};
 use crate::api;
 use crate::cli::Client;
 
-/// The operations that need a CA or the privileged helper to succeed. Here they must fail with a
-/// reason; the system tests of certificates cover their success.
+/// The operations that cannot succeed without an ACME CA or the privileged helper. This test only
+/// checks that they return an error. The system tests cover their success.
 const NEED_CA_OR_HELPER: [&str; 6] = [
     "POST acme/accounts/{name}",
     "PATCH acme/accounts/{name}",
@@ -30,12 +30,13 @@ const NEED_CA_OR_HELPER: [&str; 6] = [
 #[test]
 fn every_operation_responds_on_a_member_or_standalone() {
     type Check = fn() -> Pin<Box<dyn Future<Output = ()>>>;
-    // Create each future in its own stack frame: together they would overflow the stack.
+    // Wrap each check in a closure that creates its future. Creating all the futures in one stack
+    // frame would overflow the stack.
     macro_rules! each {
         ($($operation:ty),*) => { [$((|| Box::pin(check_operation::<$operation>())) as Check),*] };
     }
     let checks = operations!(each);
-    // Each check starts its own cluster, so split them across two threads.
+    // The checks are slow because each starts its own cluster, so run them on two threads.
     thread::scope(|scope| {
         for half in checks.chunks(checks.len().div_ceil(2)) {
             scope.spawn(move || {
@@ -118,7 +119,7 @@ async fn call_example<O: Operation<Answer: CallableShape>>(
     O::Answer::ask::<O>(agent, &example(examples)).await
 }
 
-/// A response shape that a test can request.
+/// A kind of API response (JSON, list, download or stream) that these tests know how to request.
 trait CallableShape: Shape + api::ReplyShape {
     async fn ask<O: Operation<Answer = Self>>(
         agent: &Agent,
@@ -157,7 +158,7 @@ impl CallableShape for Raw {
 }
 
 impl<T: Item> CallableShape for Streamed<T> {
-    /// Returns the first item of the stream after a change.
+    /// Opens the stream, changes a setting, and returns the first item that arrives.
     async fn ask<O: Operation<Answer = Self>>(agent: &Agent, operation: &O) -> Result<T, ApiError> {
         let mut items = Client::new(&agent.socket).follow(operation).await?;
         agent.run_ok("settings set storages/nas1 size=3").await;

@@ -19,7 +19,7 @@ pub(super) struct Examples {
     token: String,
     /// The id of an invitation.
     invite: String,
-    /// A stamp of `storages/nas1`.
+    /// The stamp (version id) of a change to the document `storages/nas1`.
     stamp: String,
     /// The id of a grant.
     grant: String,
@@ -27,14 +27,15 @@ pub(super) struct Examples {
     session: String,
     /// A backup, in Base64.
     backup: String,
-    /// A chain and its key.
+    /// A certificate chain and its private key, in PEM.
     pair: (String, String),
-    /// The server of `metrics/graphite`.
+    /// A UDP socket that acts as the Graphite server for the target `metrics/graphite`.
     _graphite: Option<UdpSocket>,
 }
 
 impl Examples {
-    /// Creates these values on two members of one cluster.
+    /// Creates the users, grants, documents and other objects that the example requests refer to,
+    /// in a cluster of two members.
     pub(super) async fn of(first: &Agent, second: &Agent) -> Self {
         let token = second.run_ok("invite --uses any").await.out.trim().to_owned();
         let invite = first.run_ok("invite --json").await.json();

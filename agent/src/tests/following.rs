@@ -1,4 +1,5 @@
-//! Tests of `settings watch` across an agent outage and across a gap.
+//! Tests of `settings watch` when the agent is temporarily unavailable, and when changes are
+//! missed.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -14,7 +15,8 @@ use super::{SharedBuffer, until};
 use crate::cli::{self, CommandLine, Console, Terminal};
 use crate::daemon::BACKUPS;
 
-/// A value size at which the agent buffers four changes for its watchers.
+/// A value size, in bytes, so large that only four such changes fit in the agent's buffer for
+/// watchers.
 const LARGE_BYTES: usize = 900_000;
 
 #[tokio::test]
@@ -111,7 +113,7 @@ async fn watch_reports_a_gap_and_fails_unless_continuing() {
 struct WatchCommand {
     words: &'static str,
     terminal: Terminal,
-    /// Whether it is expected to continue after a gap.
+    /// Whether the command is expected to keep running after it has missed changes.
     continues: bool,
     out: SharedBuffer,
     err: SharedBuffer,
@@ -133,8 +135,8 @@ impl WatchCommand {
     }
 }
 
-/// Returns whether the output ends with the last change, which is short. Only the tail of the
-/// output is read.
+/// Returns whether the last line of the output is the test's final change. Only the tail of the
+/// output is examined, because earlier changes are very large.
 fn ends_with_last_change(page: &SharedBuffer) -> bool {
     let text = page.0.lock().unwrap();
     let end = String::from_utf8_lossy(&text[text.len().saturating_sub(500)..]).into_owned();

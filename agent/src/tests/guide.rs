@@ -14,10 +14,10 @@ use crate::monitoring::{METRICS, Metric};
 /// The environment variable that makes these tests rewrite the generated files.
 const WRITE: &str = "PEERAGE_WRITE_GUIDE";
 
-/// Asserts that a topic has exactly this text.
+/// Asserts that the file of a guide topic contains exactly `text`.
 ///
 /// # Panics
-/// If it differs.
+/// If the file differs.
 fn assert_topic(topic: &str, text: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("guide/{topic}.md"));
     if std::env::var_os(WRITE).is_some() {
@@ -42,7 +42,8 @@ fn the_guide_lists_every_command_with_its_options() {
     assert_topic("commands", &text);
 }
 
-/// The manual page, in roff, with all commands on one page.
+/// Checks that the checked-in man page, which lists all commands, matches the one generated from
+/// the clap definitions.
 #[test]
 fn manual_page_lists_every_command() {
     let mut root = CommandLine::command();
@@ -214,7 +215,8 @@ fn every_topic_has_a_title_summary_and_valid_links() {
         assert!(topic.text.starts_with("# ") && topic.about().ends_with('.'), "{}", topic.name);
         for link in topic.text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let name = link.split('#').next().unwrap_or_default();
-            // Links name files, so that they also work in the repository.
+            // A link to another topic must use its file name, such as `settings.md`, so that it
+            // also works when browsing the repository.
             let is_topic = TOPICS.iter().any(|target| name == format!("{}.md", target.name));
             assert!(
                 link.starts_with("https://") || name.is_empty() || is_topic,

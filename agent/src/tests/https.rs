@@ -61,7 +61,8 @@ impl Agent {
         self.connect_from(Ipv4Addr::LOCALHOST, &[]).await
     }
 
-    /// Connects from this loopback address, offering these ALPN protocols.
+    /// Opens a TLS connection to the agent from the given loopback address, offering the given ALPN
+    /// protocols.
     pub(super) async fn connect_from(
         &self,
         address: Ipv4Addr,
@@ -88,26 +89,28 @@ impl Agent {
         let exchange = async {
             stream.write_all(&request(line, headers, body)).await.unwrap();
             let mut answer = Vec::new();
-            // A server may close the connection without a TLS `close_notify`.
+            // A read error is ignored, because the server can close the connection without a TLS
+            // `close_notify`.
             let _ = stream.read_to_end(&mut answer).await;
             parse_reply(&answer)
         };
         tokio::time::timeout(DEADLINE, exchange).await.expect("an answer in time")
     }
 
-    /// Sends a request over HTTPS with the authentication header `who`.
+    /// Sends a request over HTTPS, authenticated by `auth_header` (a cookie or a bearer token).
     pub(super) async fn request_as(&self, line: &str, who: &str, body: &str) -> Reply {
         self.browse(line, &[who], body).await
     }
 
-    /// Signs in as root with a link. Returns the cookie header.
+    /// Signs in with a one-time link from `peerage ui`, and returns the session's cookie header.
     pub(super) async fn sign_in_as_root(&self) -> String {
         let url = self.run_ok("ui --json").await.json()["url"].as_str().unwrap().to_owned();
         let secret = url.split('#').nth(1).unwrap().to_owned();
         self.sign_in(&format!("link={secret}")).await.expect("the link is good")
     }
 
-    /// Submits the sign-in form. Returns the cookie header with the ticket.
+    /// Submits the sign-in form. Returns the session's cookie header, or the response if sign-in
+    /// failed.
     pub(super) async fn sign_in(&self, form: &str) -> Result<String, Reply> {
         let kind = "content-type: application/x-www-form-urlencoded";
         let reply = self.browse("POST /sign-in", &[kind], form).await;

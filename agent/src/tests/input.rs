@@ -1,4 +1,5 @@
-//! Tests of input handling: values as typed, and files from any system.
+//! Tests of CLI input: values are stored as they were typed, and files in other encodings or with
+//! other line endings are accepted.
 
 use peerage_proto::api::Exit;
 use serde_json::json;

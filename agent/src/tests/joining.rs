@@ -31,12 +31,13 @@ async fn token_is_read_from_argument_stdin_or_file() {
     let (seed, agent) = (Agent::founder().await, Agent::start().await);
     let token = token_of(&seed, "invite --uses any").await;
     let file = agent.folder().join("token");
-    // A terminal wraps a long token like this.
+    // Split the token over two lines, as a terminal would wrap it.
     std::fs::write(&file, format!("{}\n{}\n", &token[..9], &token[9..])).unwrap();
     let by_file = format!("join --file {} --name pve-7 --json", file.display());
     let output = agent.run(&by_file).await;
     assert_eq!(output.json()["node"]["name"], "pve-7", "{output:?}");
-    // The agent is now a member, so the same token only reconnects it to the seed.
+    // The agent is now a member, so joining again with the same token only reconnects it to the
+    // node that issued the token.
     let by_stdin = agent.run_with("join -", &format!("{token}\n"), Terminal::default()).await;
     assert_eq!(by_stdin.exit, Exit::Done, "{by_stdin:?}");
     let nothing = agent.run("join -").await;
@@ -121,8 +122,8 @@ async fn wrapped_token_is_read_until_complete() {
         assert_eq!(output.exit, Exit::Done, "{input:?}: {output:?}");
     }
 
-    // On a terminal, the confirmation follows the token. A user who pasted only part of the token
-    // is not kept waiting.
+    // On a terminal, the line after the token answers the confirmation prompt. If only part of the
+    // token is pasted, an empty line cancels the command.
     let agent = Agent::start().await;
     let words = "join - --name pve-2";
     let output = agent.run_with(words, &format!("{}y\n", wrapped("\n")), TERMINAL).await;
@@ -138,7 +139,8 @@ async fn reconnect_reports_reached_and_missed_members() {
     let (agent, second) = Agent::pair().await;
     let third = agent.with_member("pve-3").await;
     second.wait_for_members(3, "alive").await;
-    // The token's seeds are the member that created it and the other live members.
+    // The token lists as contact nodes the member that created it and the other live members, so it
+    // includes pve-3.
     let token = token_of(&second, "invite").await;
     third.stop().await;
     let output = agent.run(&format!("meet {token}")).await;

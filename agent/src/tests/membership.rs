@@ -84,8 +84,8 @@ async fn removing_a_live_member_asks_only_on_a_terminal() {
         assert_eq!(agent.run_with(words, "", TERMINAL).await.exit, Exit::Done, "{words}");
     }
     let _fourth = agent.with_member("pve-4").await;
-    // There is no terminal to ask. This is the fourth removal by this node, and the member is
-    // alive.
+    // Without a terminal there is no prompt. The removal is still refused until another node
+    // confirms it, because it is this node's fourth removal and the member is alive.
     let fourth = agent.run("remove pve-4").await;
     assert!(fourth.exit == Exit::Refused && fourth.err.contains("members confirm"), "{fourth:?}");
 

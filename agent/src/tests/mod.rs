@@ -121,11 +121,11 @@ fn exchange(mut stream: UnixStream, request: &[u8]) -> Reply {
 
 /// Parses an HTTP response.
 fn parse_reply(answer: &[u8]) -> Reply {
-    // The body of a download may contain any bytes.
+    // Decode lossily, because the body of a download can be binary.
     let answer = String::from_utf8_lossy(answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    // Lowercase only the header names: tickets are case-sensitive.
+    // Lowercase only the header names, because values such as session tickets are case-sensitive.
     let lines = head.lines().map(|line| match line.split_once(':') {
         Some((name, value)) => format!("{}:{value}", name.to_ascii_lowercase()),
         None => line.to_owned(),
@@ -147,7 +147,7 @@ fn dechunk(mut chunks: &str) -> String {
     body
 }
 
-/// Returns the name that an agent uses for the user who runs the tests.
+/// Returns the username under which an agent sees the user who runs the tests.
 fn own_name() -> String {
     let uid = rustix::process::geteuid().as_raw();
     HostUser::of(uid).map_or_else(|| format!("uid {uid}"), |user| user.name)

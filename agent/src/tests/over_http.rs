@@ -167,7 +167,8 @@ async fn oversized_body_gets_a_readable_413() {
     assert_eq!(agent.request("GET /api/v1/status", "").await.json()["datacenter"], json!(null));
 }
 
-/// Without this timeout, a stalled request would hold a connection slot forever.
+/// Checks that a request whose body stalls times out. Otherwise it would occupy a connection slot
+/// forever.
 #[tokio::test(start_paused = true)]
 async fn stalled_request_body_times_out_after_30s() {
     let agent = Agent::start().await;
@@ -182,10 +183,11 @@ async fn stalled_request_body_times_out_after_30s() {
     assert_eq!(agent.request_status("GET /api/v1/status").await, 200);
 }
 
-/// A valid document size that exceeds the socket buffer.
+/// A document size, in bytes, that is allowed but larger than the socket buffer.
 const LARGE: usize = 1_000_000;
 
-/// Without this timeout, a client that does not read would hold its connection forever.
+/// Checks that the server disconnects a client that does not read its response. Otherwise the
+/// client would hold the connection forever.
 #[tokio::test(start_paused = true)]
 async fn unread_response_is_cut_off_after_30s() {
     let agent = Agent::start().await;
@@ -238,7 +240,8 @@ async fn stream_resumes_after_the_last_event_id() {
     let (agent, _other) = Agent::pair().await;
     let all = agent.request("GET /api/v1/events?follow=false", "").await;
     assert!(all.head.contains("content-type: text/event-stream"), "{all:?}");
-    // The starting position is sent first, as an id without data.
+    // The stream starts with an id that has no data, which marks the starting position. So record
+    // for each id whether it has data.
     let parse_events = |text: &str| -> Vec<(String, bool)> {
         let events = text.split("\n\n").filter_map(|event| event.strip_prefix("id: "));
         let parts = events.map(|event| event.split_once('\n').unwrap_or((event, "")));

@@ -1,4 +1,4 @@
-//! Tests of the web UI through plain forms, starting from two fresh nodes that form a cluster.
+//! Tests of the web UI that submit plain HTML forms, without JavaScript.
 
 use super::Reply;
 use super::agent::Agent;
@@ -65,7 +65,8 @@ async fn two_fresh_nodes_form_a_cluster_in_the_web_ui() {
         assert!(summary.contains("2 nodes") && summary.contains("pve-9"), "{summary}");
     }
 
-    // A used-up invitation is no longer listed as active, and an active one can be revoked.
+    // The first invitation is used up. After a second one is created and revoked, the page lists no
+    // active invitations.
     let made = first.post("/join-information", &here, "uses=any&names=pve-*").await;
     let id = between(&made.body, "name=\"id\" value=\"", "\"").to_owned();
     let revoked = first.post("/join-information/revoke", &here, &format!("id={id}")).await;
@@ -159,7 +160,8 @@ async fn link_session_survives_leaving_the_cluster() {
     let again = agent.post("/leave", &stays, &format!("typed={name}")).await;
     assert!(again.status == 303 && again.head.contains("location: /"), "{again:?}");
 
-    // The old ticket is no longer valid, and a node without users does not ask for a password.
+    // The session cookie from before the node left is no longer valid. The sign-in page offers no
+    // password field, because a standalone node has no users.
     let former = agent.page("/sign-in", &who).await.body;
     assert!(former.contains("You were signed out") && !former.contains("notice bad"), "{former}");
     assert!(former.contains("name=\"link\"") && !former.contains("name=\"password\""), "{former}");

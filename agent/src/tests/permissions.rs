@@ -1,4 +1,5 @@
-//! Tests of token and session limits, and that the names of unreadable documents do not leak.
+//! Tests of the limits on API tokens and sessions, and that the names of documents do not leak to
+//! users who cannot read them.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const PASSWORD: &str = "violet tram under cheese";
 const NEW_PASSWORD: &str = "quiet harbour with 3 boats";
 const FORM: &str = "content-type: application/x-www-form-urlencoded";
 
-/// The part of a name that the limited user must never see.
+/// The name of the documents that the restricted user cannot read. It must not appear in any
+/// response to that user.
 const HIDDEN: &str = "payroll";
 
 /// Adds the user `ada` with a password and a role on `/`.
@@ -150,8 +152,8 @@ async fn forwarded_stream_stops_when_its_session_ends() {
     }
 }
 
-/// Starts two nodes, and returns the token of a user who may do everything except read or write
-/// documents whose names contain [`HIDDEN`].
+/// Starts two nodes. Returns them with the `Authorization` header of an operator who is denied
+/// access to the documents named [`HIDDEN`].
 async fn with_hidden_documents() -> (Agent, Agent, String) {
     let (first, second) = Agent::pair().await;
     add_ada(&first, "Operator").await;
@@ -194,7 +196,8 @@ async fn refusals_and_dry_runs_name_no_hidden_document() {
         assert!(reply.status == 403 && !reply.body.contains(HIDDEN), "{line}: {reply:?}");
     }
 
-    // A user who may write but not read learns neither names nor values.
+    // A user who has write permission but no read permission must not see document names or values
+    // in the responses.
     agent.run_ok("role add Writer settings.modify").await;
     agent.run_ok("user add bob").await;
     agent.run_ok("grant add --to user:bob --role Writer --path /").await;
@@ -218,7 +221,8 @@ async fn events_and_notices_name_no_hidden_document() {
         format!("cert add {HIDDEN} db.internal --ca internal"),
         format!("settings set notify/{HIDDEN} type=sendmail mailto=a@example.org"),
         format!("settings set notify/route type=matcher target={HIDDEN}"),
-        // These fail, because no helper runs.
+        // The hook and templates below fail to apply, because no privileged helper is running. That
+        // raises notices that name them.
         "settings set hooks/all run=none paths=app wait=0".to_owned(),
         format!("settings set templates/{HIDDEN} text=x file=/no/such/file wait=0"),
         "settings set templates/web text=y file=/no/such/file wait=0".to_owned(),
@@ -236,7 +240,8 @@ async fn events_and_notices_name_no_hidden_document() {
                     .filter(|it| it.out.contains(&name) || it.err.contains(&name))
                     .count()
             };
-            // Only one node at a time tries to send a notification.
+            // Expect the template to fail on both nodes, but the notification on as few as one,
+            // because only one node at a time tries to send it.
             if count("templates") == 2 && count("notify") >= 1 {
                 return;
             }
@@ -250,7 +255,8 @@ async fn events_and_notices_name_no_hidden_document() {
         for line in [format!("GET {path}"), format!("GET nodes/pve-2/{path}")] {
             let reply = api_request(&first, &who, &line, Value::Null).await;
             assert_eq!(reply.status, 200, "{line}: {reply:?}");
-            // Operators may list the grants, and the deny rules contain their paths.
+            // Ignore access-control events. They contain the paths of the deny rules, which
+            // operators are allowed to list anyway.
             let lines = reply.body.lines().filter(|line| !line.contains("\"kind\":\"access\""));
             leaks.extend(lines.filter(|it| it.contains(HIDDEN)).map(|it| format!("{line}: {it}")));
         }

@@ -16,8 +16,9 @@ use super::{DEADLINE, Reply, exchange, request};
 /// The uid and gid of `nobody` on Linux.
 const NOBODY: u32 = 65_534;
 
-/// The documented privilege of each operation, and its path for the example that [`fill_params`] builds.
-/// `own` is the caller's own account, and `any` is any path on which the caller has the privilege.
+/// The privilege that each operation is documented to require: method, route, privilege and
+/// permission path. The permission path is that of the example built by [`fill_params`]. `own`
+/// means the caller's own account, and `any` means any path on which the caller has the privilege.
 /// A new operation needs a row here.
 const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "status", "node.audit", "/nodes/self"),
@@ -129,23 +130,23 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("DELETE", "access/sessions/{id}", "access.keys", "own"),
 ];
 
-/// The kinds of callers. Their expected privileges are an independent oracle that knows only the
-/// roles and paths granted below.
+/// The kinds of callers under test. The privileges expected for each kind are hard-coded,
+/// independently of the agent's permission logic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CallerKind {
-    /// Role Administrator on /.
+    /// A user with the role Administrator on `/`.
     Administrator,
-    /// Role Auditor on /.
+    /// A user with the role Auditor on `/`.
     Auditor,
-    /// Role SettingsEditor on /settings/storages.
+    /// A user with the role SettingsEditor on `/settings/storages`.
     Editor,
-    /// No grants.
+    /// A user without any grants.
     Newcomer,
-    /// Administrator on /, but settings are denied.
+    /// A user with the role Administrator on `/`, and a deny rule for all settings.
     Barred,
     /// A read-only token of the administrator.
     Reader,
-    /// A local process that is neither root nor in the group.
+    /// A local process that is neither root nor in the `peerage` group.
     Other,
 }
 
@@ -194,12 +195,14 @@ fn each_operation_requires_its_documented_privilege() {
                 Resource::Access => on == "/access",
                 Resource::Account(_) => on == "/access/users/x",
                 Resource::Path(_) => on == "/settings/x",
-                // A grant or token that does not exist resolves to the root path.
+                // The example names a grant or token that does not exist, so its permission path
+                // falls back to `/`.
                 Resource::Grant(_) | Resource::Token(_) => on == "/",
             };
             assert!(is, "{method} {path}: {} and not {on}", operation.resource());
-            // `any` passes if the caller has the privilege anywhere, so only an operation that
-            // checks each item or part may use it.
+            // The `any` check passes if the caller has the privilege on some path. That is only
+            // safe for an operation that then checks each list item or each part of the request
+            // separately.
             let in_items = [Kind::Listed, Kind::Streamed].contains(&kind::<$operation>());
             assert!(in_items || !operation.parts().is_empty() || on != "any", "{path}");
         )* };
@@ -217,7 +220,8 @@ async fn permissions_hold_over_https_and_when_forwarded() {
     check_truth_table(false).await;
 }
 
-/// Calls every operation as every kind of caller. Acting as another local user needs root.
+/// Calls every operation as every kind of caller, and checks that it is allowed or denied as
+/// expected. `with_local_user` adds an unprivileged local user as a caller, which requires root.
 async fn check_truth_table(with_local_user: bool) {
     let (first, second) = Agent::pair().await;
     for words in [
@@ -234,8 +238,8 @@ async fn check_truth_table(with_local_user: bool) {
     ] {
         first.run_ok(words).await;
     }
-    // A session has all privileges of its user. A token cannot manage credentials unless its scope
-    // allows it.
+    // Only the read-only caller uses an API token. The others sign in with a password, because a
+    // session has all privileges of its user, whereas a token is limited by its scope.
     let mut callers = vec![(CallerKind::Reader, first.bearer("reader", "ada", "read").await)];
     for (who, name) in [
         (CallerKind::Administrator, "ada"),
@@ -253,7 +257,8 @@ async fn check_truth_table(with_local_user: bool) {
     second.wait_for_access_sync(&first).await;
     let mut asked = 0;
     for (method, path, verb, on) in REQUIRED_PRIVILEGES {
-        // Give streams an invalid query, which is rejected after the permission check.
+        // Streaming operations get an invalid query, so that they return right after the permission
+        // check instead of staying open.
         let query = match *path {
             "events" | "watch" | "guest-changes" => "?nonsense=1",
             "who-has" => "?what=x",
@@ -261,12 +266,14 @@ async fn check_truth_table(with_local_user: bool) {
             _ => "",
         };
         let path = fill_params(path) + query;
-        // The agent rejects a caller who has the privilege nowhere before it reads the body. This
-        // body is malformed, so nothing is changed.
+        // Send a malformed body, so that an allowed request changes nothing. The agent then only
+        // checks whether the caller has the privilege on any path, which it does before it parses
+        // the body.
         let has_body = ["POST", "PATCH"].contains(method);
         let (on, body) = if has_body { ("any", "{") } else { (*on, "") };
         let expect = |who: CallerKind, reply: &Reply, way: &str| {
-            // The sign-in link has no field that could be malformed.
+            // Any status other than 403 counts as allowed. Most allowed requests fail with 400, but
+            // the request for a sign-in link has no field that could be malformed.
             let may = who.may(verb, on);
             assert_eq!(reply.status != 403, may, "{who:?} {way} {method} {path}: {reply:?}");
             if !may {
@@ -302,8 +309,8 @@ async fn check_truth_table(with_local_user: bool) {
     assert!(asked > 600, "{asked}");
 }
 
-/// A backup contains all settings and, with an identity, the keys that let a host take the node's
-/// place.
+/// Backups are restricted because they contain all settings and, with `with_identity`, the private
+/// keys that let another host impersonate the node.
 #[tokio::test]
 async fn backup_needs_full_access_and_its_keys_need_root() {
     let agent = Agent::founder().await;
@@ -346,7 +353,8 @@ async fn connect_as_nobody(socket: &Path) -> UnixStream {
     assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let socket = socket.to_owned();
     let connect = move || {
-        // Use a separate thread, since only the connecting thread changes its credentials.
+        // Connect from a separate thread, because the uid and gid are changed per thread and cannot
+        // be changed back.
         let thread = std::thread::spawn(move || {
             let (uid, gid) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
             set_thread_groups(&[]).unwrap();
@@ -419,7 +427,8 @@ mod system {
         assert!(actor == "nobody" || actor == "uid 65534", "{history}");
     }
 
-    /// An open connection must not keep the permissions that it had when it was made.
+    /// Checks that group membership is evaluated for each request, and not only when the connection
+    /// is opened.
     #[tokio::test]
     async fn group_removal_applies_to_an_open_connection() {
         let (_folder, groups) = groups_file("peerage:x:64999:\n");
@@ -486,7 +495,8 @@ mod system {
         .await
         .unwrap();
         assert!(received.contains("storages/nas1") && !received.contains("dns"), "{received}");
-        // The stream position also advances past the events that are hidden from the reader.
+        // The stream also sends ids without data for the events that are hidden from the reader, so
+        // that its position advances.
         assert!(
             received.matches("\nid: ").count() > received.matches("\ndata: ").count(),
             "{received}"

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::agent::Agent;
 use super::certs::self_signed;
 
-/// Timeout for waiting on a state.
+/// Timeout for each wait in these tests.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 const CIFS: &str =
@@ -23,8 +23,8 @@ async fn set_password(agent: &Agent, password: &str) -> String {
     output.json()["changed"].to_string()
 }
 
-/// Waits until a member can decrypt the password. Members request the key only once the first
-/// secret exists.
+/// Waits until a member can decrypt the password. This takes a moment, because members request the
+/// decryption key only once the first secret exists.
 async fn wait_for_reveal(agent: &Agent, password: &str) {
     let words = "settings get storage/w1 password --reveal";
     let reads = async {
@@ -170,14 +170,16 @@ async fn redirecting_a_secret_requires_knowing_it() {
     }
 }
 
-/// Adds the user `eve` with a role, and returns the header with her token.
+/// Adds the user `eve` with a role on `/`, and returns an `Authorization` header with her API
+/// token.
 async fn add_eve(agent: &Agent, role: &str) -> String {
     agent.run_ok("user add eve").await;
     agent.run_ok(&format!("grant add --to user:eve --role {role} --path /")).await;
     agent.bearer("eve", "eve", "all").await
 }
 
-/// Writes a field directly, bypassing the approval checks.
+/// Writes a field directly to the replica, bypassing the API's check that a secret's destination is
+/// approved.
 async fn write_unchecked(agent: &Agent, path: &str, field: &str, value: Value) {
     let edit = Edit { set: [(field.parse().unwrap(), value)].into(), ..Edit::default() };
     let replica = agent.node.membership().unwrap().replica.clone();
@@ -305,7 +307,8 @@ async fn applying_an_export_does_not_approve_the_owner_that_an_editor_planted() 
     assert!(applied.err.contains("settings approve templates/db"), "{applied:?}");
     assert!(!agent.run_ok("settings unset templates/db owner").await.err.contains("approve"));
 
-    // A template that never had secrets can be an editor's draft.
+    // An editor can draft a template without secrets. When root later adds secrets to it, no
+    // approval is needed.
     let draft = r#"{"set": {"text": "y", "file": "/web.conf"}}"#;
     agent.request_as("PATCH /api/v1/settings/templates/web", &eve, draft).await;
     agent.run_ok("settings set templates/web secrets=app/db").await;

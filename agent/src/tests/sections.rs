@@ -249,7 +249,8 @@ async fn custom_documents_are_validated_by_their_schema() {
 
     let output = agent.run("settings set custom/printers/new colour=red").await;
     assert!(output.err.contains("address is missing"), "{output:?}");
-    // An existing invalid document stays, reports its violations, and can be fixed step by step.
+    // A document that predates the schema and violates it is kept. It reports its violations and
+    // can still be edited, so that it can be fixed step by step.
     let old = agent.run("settings get custom/printers/old --json").await.json();
     assert!(old["faults"][0].as_str().unwrap_or_default().contains("address is missing"), "{old}");
     agent.run_ok("settings set custom/printers/old colour=blue").await;
@@ -269,7 +270,8 @@ async fn fields_of_a_newer_version_are_preserved() {
     for (path, field) in newer {
         let shown = third.run_ok(&format!("settings get {path} --json")).await.json();
         assert_eq!(shown["fields"], json!({field: "novel", "comment": "older"}));
-        // An unknown section is indistinguishable from a free-form document.
+        // No schema violation is reported for `beams/b1`, because a document in an unknown section
+        // is treated as free-form.
         assert_eq!(
             shown["faults"].to_string().contains("a newer version"),
             path != "beams/b1",

@@ -114,7 +114,8 @@ async fn export_can_be_applied_and_writes_only_differences() {
     assert_eq!(agent.run("settings apply -f /no/such/file").await.exit, Exit::Usage);
 }
 
-/// Guards against a partial write of the documents that precede the invalid one.
+/// Checks that `apply` is atomic: the valid documents that precede the invalid one must not be
+/// written either.
 #[tokio::test]
 async fn apply_with_one_invalid_document_writes_nothing() {
     let agent = Agent::founder().await;
@@ -211,8 +212,8 @@ async fn conflicts_show_both_edits_and_the_losing_change() {
         set: [("size".to_owned(), json!(value)), ("by".to_owned(), json!(value % 2))].into(),
         ..SetFields::default()
     };
-    // Both members write concurrently. If one write arrives before the other is made, they try
-    // again.
+    // Write on both members at once until a conflict arises. There is none if one write replicates
+    // before the other is made, so the loop retries.
     let contested = async {
         for value in (0..).step_by(2) {
             tokio::join!(first.call_as_root(set(value)), second.call_as_root(set(value + 1)));

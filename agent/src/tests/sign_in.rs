@@ -101,7 +101,8 @@ async fn any_node_lists_the_sessions_of_all_and_ends_them() {
     assert!(gone.status == 401 && gone.body.contains("was ended"), "{gone:?}");
     assert_eq!(first.request_as("GET /api/v1/self", &here, "").await.status, 200);
 
-    // A link session belongs to a local user of that host, and is not valid on other nodes.
+    // A session created with a sign-in link belongs to a local user of one host, so it is not valid
+    // on other nodes.
     let secret = second.run_ok("ui").await.out.trim().split('#').nth(1).unwrap().to_owned();
     let root = second.sign_in(&format!("link={secret}")).await.unwrap();
     assert_eq!(second.request_as("GET /api/v1/self", &root, "").await.status, 200);
@@ -166,8 +167,8 @@ async fn deny_rule_does_not_prevent_signing_out() {
     assert_eq!(second.request_as("GET /api/v1/self", &cookie, "").await.status, 401);
 }
 
-/// The user is renamed while the password is being checked, so that the name in the request then
-/// refers to another user.
+/// Renames the user while a token request is checking the password, so that the name in the request
+/// then matches another user's id. The token must still be created for the original user.
 #[tokio::test]
 async fn concurrent_rename_does_not_change_the_target_user() {
     let agent = Agent::founder().await;
@@ -206,7 +207,7 @@ async fn revoked_token_is_rejected_on_all_nodes() {
     assert!(other.status == 403 && other.body.contains("the token build is not for"), "{other:?}");
     let history = second.run_ok("settings history build/7 --json").await.json();
     assert_eq!(history[0]["actor"], "ci");
-    // The last use is recorded, so that unused tokens can be cleaned up.
+    // The time of a token's last use is recorded, so that administrators can find unused tokens.
     super::until("the use is recorded", || {
         let access = first.node.membership().unwrap().replica.views().borrow().access.clone();
         access.tokens().any(|token| token.used_ms.is_some())
@@ -324,12 +325,13 @@ async fn own_password_change_requires_the_current_password() {
         let reply = agent.request_as(line, &cookie, &body.to_string()).await;
         assert_eq!(reply.status, status, "{body}: {reply:?}");
     }
-    // A session alone cannot create a token for its user either, since that would outlive the
+    // Creating a token also requires the current password, because the token would outlive a stolen
     // session.
     let token = json!({"name": "t", "user": "ada", "scopes": ["all"], "ttl": "0s"});
     let refused = agent.request_as("POST /api/v1/access/tokens", &cookie, &token.to_string()).await;
     assert!(refused.status == 403 && refused.body.contains("current password"), "{refused:?}");
-    // Nor can it be used to guess the password: attempts are rate-limited.
+    // Password attempts within a session are rate-limited, so a stolen session cannot be used to
+    // guess the password.
     let guess = json!({"password": new, "current": "wrong"}).to_string();
     let mut statuses = Vec::new();
     for _ in 0..6 {
@@ -386,7 +388,8 @@ async fn sign_in_accepts_the_name_but_not_the_id() {
     let agent = Agent::founder().await;
     let add = "user add ada --password-stdin --json";
     let added = agent.run_with(add, &format!("{PASSWORD}\n"), Terminal::default()).await.json();
-    // Otherwise each spelling of the user would get its own rate limit.
+    // Signing in by user id is rejected, because an attacker would otherwise get a separate rate
+    // limit for each way of naming the user.
     let id = added["id"].as_str().unwrap();
     let form = format!("name={id}&password={}", PASSWORD.replace(' ', "+"));
     assert_eq!(agent.sign_in(&form).await.unwrap_err().status, 401);

@@ -16,7 +16,7 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
 }
 
-/// Enables TOTP for ada. Returns her key and the recovery codes.
+/// Adds the user `ada` and enables TOTP for her. Returns her TOTP key and recovery codes.
 async fn enable_totp(agent: &Agent) -> (TotpKey, Vec<String>) {
     let add = "user add ada --password-stdin";
     agent.run_with(add, &format!("{PASSWORD}\n"), Terminal::default()).await;
@@ -36,13 +36,13 @@ async fn enable_totp(agent: &Agent) -> (TotpKey, Vec<String>) {
     (key, recovery)
 }
 
-/// Returns the code of the next time step, which is already accepted. The current one was used for
-/// enrolment.
+/// Returns the TOTP code of the next time step, which the agent already accepts. The current code
+/// cannot be used, because enrolment consumed it.
 fn next_code(key: &TotpKey) -> String {
     key.code_at(now_ms() + 30_000)
 }
 
-/// Returns the sign-in form with a code.
+/// Returns the body of the sign-in form, with a TOTP or recovery code.
 fn form(code: &str) -> String {
     format!("{FORM}&code={}", code.replace(' ', "+"))
 }
@@ -76,8 +76,8 @@ async fn totp_code_is_required_and_single_use_cluster_wide() {
     first.sign_in(FORM).await.expect("the password is enough again");
 }
 
-/// Guards against a race in which both nodes see the code as unused and accept it. Each must check
-/// with the other.
+/// Submits the same code to two nodes at once. They must not both accept it, so each has to check
+/// with the other that the code is unused.
 #[tokio::test]
 async fn concurrent_use_of_one_code_succeeds_at_most_once() {
     let (first, second) = Agent::pair().await;

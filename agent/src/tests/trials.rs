@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::agent::Agent;
 
-/// Timeout for waiting on a state.
+/// Timeout for each wait in these tests.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 async fn wait_for_value(agent: &Agent, path: &str, field: &str, value: &str) {
@@ -77,7 +77,8 @@ async fn lag_shows_since_when_and_how_far_behind() {
         loop {
             let lag = first.run_ok("settings lag --json").await.json();
             let late = &lag[1];
-            // The member may not have reported its final state before it stopped.
+            // The lag can exceed three changes, because the stopped member might not have reported
+            // its last state before it stopped.
             if late["since"].is_string() && late["behind"].as_u64() >= Some(3) {
                 return;
             }

@@ -97,7 +97,7 @@ async fn stall(agent: &Agent, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
     let mut open = Vec::new();
     for _ in 0..count {
         let mut stream = TcpStream::connect(agent.web).await.unwrap();
-        // The agent may have closed it already.
+        // A write error is ignored, because the agent might have closed the connection already.
         let _ = stream.write_all(bytes).await;
         open.push(stream);
     }

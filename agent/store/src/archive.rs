@@ -35,7 +35,8 @@ pub(super) fn archive(
     Ok(backup)
 }
 
-/// Writes the copy, durably, into [`PARTIAL`], which `by_age` does not count as a backup.
+/// Durably copies the disk's contents into the temporary directory [`PARTIAL`], and returns its
+/// path. The copy is not yet listed as a backup.
 fn write_partial(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreError> {
     let partial = backups.join(PARTIAL);
     ensure_backup_dir(backups)?;
@@ -52,7 +53,7 @@ fn write_partial(disk: &mut impl Disk, backups: &Path) -> Result<PathBuf, StoreE
     Ok(partial)
 }
 
-/// Creates the backup directory if it is missing. A symbolic link in its place is an error.
+/// Creates the backup directory if it is missing. Fails if the path is a symbolic link.
 pub(super) fn ensure_backup_dir(backups: &Path) -> Result<(), StoreError> {
     let attempt = || -> io::Result<()> {
         match fs::symlink_metadata(backups) {
@@ -76,8 +77,8 @@ fn publish(partial: &Path, backups: &Path, name: &str) -> Result<PathBuf, StoreE
     Ok(backup)
 }
 
-/// Moves files from the data directory into a backup, regardless of their contents. A crash may
-/// leave some unmoved; the next call moves those into another backup.
+/// Moves files from the data directory into a backup, regardless of their contents. If a crash
+/// interrupts this, the next call moves the remaining files into another backup.
 pub(super) fn move_to_backup(
     folder: &Path,
     name: &str,
@@ -150,8 +151,9 @@ fn by_age(backups: &Path) -> io::Result<Vec<PathBuf>> {
         let path = entry.path();
         // Names starting with a dot are still being written.
         if !entry.file_name().as_bytes().starts_with(b".") {
-            // Use the directory's mtime too: a reset moves a journal here with its old mtime, or no
-            // journal at all.
+            // A backup's age is the newer of the journal's and the directory's mtime. A node reset
+            // moves an old journal here, or none at all, so the journal's mtime alone would be too
+            // old.
             let journal = fs::symlink_metadata(path.join("journal"));
             let made = fs::symlink_metadata(&path)?.modified()?;
             let written = journal.and_then(|journal| journal.modified()).unwrap_or(made);

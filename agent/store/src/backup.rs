@@ -27,8 +27,8 @@ const IDENTITY: &str = "identity";
 /// The metadata key of a backup's creation time.
 const CREATED_AT: &str = "made";
 
-/// Names of the temporary directories for a raw copy, a filtered copy, an upload and an identity
-/// restore. The next start removes any that a crash left behind.
+/// Name of the temporary directory for a raw copy of the journal. The next start removes this and
+/// the following temporary directories if a crash left them behind.
 const COPY: &str = ".copy";
 const FILTERED: &str = ".sifted";
 const RECEIVED: &str = ".received";
@@ -44,7 +44,7 @@ pub struct Backup {
     pub image: RecoveredState,
     /// The node that created the backup; `None` if that cannot be read.
     pub node: Option<NodeId>,
-    /// The key of that node, if the backup holds it.
+    /// The private key of the node that created the backup, if the backup includes it.
     pub key: Option<Keypair>,
     /// The creation time, as formatted by the creator; `None` for a node's automatic archive.
     pub made: Option<String>,
@@ -111,7 +111,8 @@ impl Backup {
     /// Reads an open backup file. `path` is used in error messages.
     ///
     /// # Errors
-    /// As for [`read`](Self::read).
+    /// [`BackupReadError`] if the file is unreadable, is not a backup, or has an unsupported
+    /// format.
     pub fn read_file(file: File, path: &Path) -> Result<Self, BackupReadError> {
         let failed = |error| BackupReadError::Failed { path: path.to_owned(), error };
         let metadata = file.metadata().map_err(failed)?;
@@ -142,8 +143,8 @@ impl Backup {
         Ok(Self { image, node: owner, key, made, damage, bytes, file })
     }
 
-    /// Stages the backup's journal and key inside the data directory, without touching the existing
-    /// files. `beside` is added to the metadata.
+    /// Writes the backup's journal and key to a temporary directory inside the data directory,
+    /// without touching the existing files. `extra_meta` is added to the journal's metadata.
     pub(super) fn stage_restore<'f>(
         &self,
         folder: &'f Path,
@@ -194,8 +195,8 @@ pub(super) fn copy(disk: &mut impl Disk, backups: &Path) -> Result<File, StoreEr
     copied
 }
 
-/// Builds a backup file from a raw copy, with `made` as its creation time. The journal's metadata
-/// is included only if `key` is given.
+/// Builds a backup file from a raw copy of the journal. The journal's metadata is included only if
+/// `key` is given.
 pub(super) fn build_backup(
     copy: &File,
     backups: &Path,
@@ -320,8 +321,9 @@ enum BackupValueSource {
     InMemory(Value),
 }
 
-/// Writes a new journal with the replica of `from`, the metadata whose names satisfy `keeps`, and
-/// the metadata in `beside`. Its owner is `node`, or else the owner of `from`.
+/// Copies the journal `from` to a new file, keeping the replica and only the metadata whose names
+/// satisfy `keep_meta`. `extra_meta` is added. The new file's owner is `node`, or else the owner of
+/// `from`.
 fn copy_filtered(
     from: &File,
     to: &Path,
@@ -390,7 +392,8 @@ mod tests {
         assert!(!fs::read(&path).unwrap().windows(5).any(|bytes| bytes == b"a key"));
     }
 
-    /// A copy that omits a change with a bad checksum must not pass as intact.
+    /// A backup of a damaged journal would silently lack the corrupt change, so creating it must
+    /// fail.
     #[test]
     fn backup_of_damaged_journal_is_refused() {
         for (lost, is_rewritten) in [(1, false), (1, true), (2, false)] {
@@ -456,7 +459,8 @@ mod tests {
         assert_eq!(names, ["told", "web"]);
     }
 
-    /// On a full disk, the old files must not be archived before the new ones are written.
+    /// A restore must write the new files before it archives the old ones. Otherwise a full disk
+    /// would leave the host with neither.
     #[test]
     fn failed_restore_leaves_data_dir_unchanged() {
         let dir = tempfile::tempdir().unwrap();

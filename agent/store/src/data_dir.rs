@@ -117,7 +117,7 @@ impl DataDir {
         archive::load_backups(&self.folder.join(archive::BACKUPS))
     }
 
-    /// Returns the error that aborts startup because too little of the journal survives.
+    /// Returns the startup error for a journal that has lost too much data to be used.
     pub fn data_loss_error(&self, what: &str) -> StoreError {
         let journal = self.folder.join(journal::NAME);
         let about = self.about.clone().map_or(NodeInfoState::Missing, NodeInfoState::Intact);
@@ -126,9 +126,9 @@ impl DataDir {
         StoreError::inconsistent(&self.folder, what, RESTORE_JOURNAL_HINT).with_owner(whose)
     }
 
-    /// Moves all of the node's files into a backup called `name`, whatever their state. The key
-    /// file stays in the directory under a new name. A crash may leave some files in place; the
-    /// next call moves them.
+    /// Moves all of the node's files into a backup called `name`, even if they are damaged. The key
+    /// file stays in the directory under a new name. If a crash interrupts this, the next call
+    /// moves the remaining files.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -155,7 +155,8 @@ impl DataDir {
         let backup = archive::move_to_backup(path, name, &files)?;
         let place = path.join(key::NAME);
         if exists(&place)? {
-            // The backup needs the key too. A hard link takes no space on a disk that may be full.
+            // The key is hard-linked into the backup if possible, because a copy could fail on a
+            // full disk.
             let copied = fs::symlink_metadata(&place).and_then(|found| match found.is_file() {
                 true => fs::hard_link(&place, backup.join(key::NAME))
                     .or_else(|_| fs::copy(&place, backup.join(key::NAME)).map(drop)),
@@ -167,7 +168,7 @@ impl DataDir {
     }
 
     /// Restores the backup's node, including its key, into the data directory. Existing data is
-    /// archived under `name` and returned. `beside` is added to the metadata.
+    /// archived under `name` and returned. `extra_meta` is added to the journal's metadata.
     ///
     /// # Errors
     /// [`StoreError`]. If the new files could not be written, the directory is unchanged. If they
@@ -276,8 +277,8 @@ fn missing_journal_error(path: &Path, key: &KeyFile, about: &NodeInfoState) -> S
     StoreError::inconsistent(path, what, bring).with_owner(whose)
 }
 
-/// Infers the owner of a journal whose owner record is lost: the key's node, if `node.about` or the
-/// signed changes confirm it.
+/// Infers which node a journal belongs to when its owner record is lost. Returns the node of the
+/// key file, provided that `node.about` or the signed changes name that node too.
 fn infer_owner(image: &RecoveredState, key: &KeyFile, about: &NodeInfoState) -> Option<NodeId> {
     let KeyFile::Intact(key) = key else { return None };
     let node = key.node_id();

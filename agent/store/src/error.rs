@@ -9,8 +9,8 @@ use rustix::io::Errno;
 use super::Damage;
 use super::header::FORMAT;
 
-/// A storage error. Causes are stored as strings, so that it can be cloned for all waiters of a
-/// group commit.
+/// A storage error. Causes are stored as strings so that the error can be cloned and sent to every
+/// caller in a group commit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// Another agent is using the data directory.
@@ -33,7 +33,7 @@ pub enum StoreError {
     WrongOwner {
         /// The affected path.
         path: PathBuf,
-        /// Its owner's user id.
+        /// The user id of the path's owner.
         owner: u32,
         /// This process's user id.
         us: u32,
@@ -183,7 +183,8 @@ impl StoreError {
         Self::Unfit { folder: folder.to_owned(), what, whose: None, bring }
     }
 
-    /// Adds a description of the directory's node, unless the error already has one.
+    /// Adds a description of the node that owns the data directory, unless the error already has
+    /// one.
     pub(super) fn with_owner(self, known: Option<String>) -> Self {
         match self {
             Self::Unfit { folder, what, whose, bring } => {
@@ -218,8 +219,8 @@ impl StoreError {
             io::ErrorKind::FileTooLarge => Failure::TooLarge,
             io::ErrorKind::ReadOnlyFilesystem => Failure::ReadOnly,
             io::ErrorKind::PermissionDenied => Failure::Denied,
-            // This crate raises `InvalidInput` without an OS code for a non-regular file; the
-            // kernel's EINVAL means something else.
+            // `InvalidInput` without an OS error code comes from this crate and means that the path
+            // is not a regular file. An EINVAL from the kernel is a different failure.
             io::ErrorKind::InvalidInput if error.raw_os_error().is_none() => Failure::Foreign,
             _ if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => Failure::Foreign,
             _ => Failure::Device,
@@ -245,8 +246,8 @@ fn reset_hint(folder: &Path) -> String {
     )
 }
 
-/// Returns the remedy for a path that belongs to another user. Root is not advised to take
-/// ownership, because the service could then no longer start.
+/// Returns the remedy for a path that belongs to another user. If we run as root, it does not
+/// suggest `chown`, because the service user would then lose access to its files.
 fn wrong_owner_hint(path: &Path, owner: u32, us: u32) -> String {
     if us == 0 {
         format!("run it as that user, `sudo -u '#{owner}' peerage ...`")

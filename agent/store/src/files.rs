@@ -41,8 +41,8 @@ pub(super) fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Creates a new file with mode 0600. Its contents are durable on return; its name only once the
-/// directory is synced.
+/// Creates a new file with mode 0600 and syncs its contents. The caller must sync the directory to
+/// make the file name durable.
 pub(super) fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let mut file = open(path, options.write(true).create_new(true).mode(0o600))?;
@@ -50,7 +50,7 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Atomically replaces a file, using the temporary path `fresh`.
+/// Atomically replaces a file by writing to `temp_path` and renaming it.
 pub(super) fn replace(path: &Path, fresh: &Path, bytes: &[u8]) -> io::Result<()> {
     remove(fresh)?;
     write_new(fresh, bytes)?;
@@ -73,7 +73,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns whether `path` exists, counting a dangling link.
+/// Returns whether `path` exists. A dangling symbolic link counts as existing.
 pub(super) fn exists(path: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
@@ -82,7 +82,8 @@ pub(super) fn exists(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Appends a line with a checksum over `purpose` and `text`.
+/// Returns `text` followed by a checksum line. The checksum also covers `purpose`, so that one kind
+/// of file cannot pass as another.
 pub(super) fn with_checksum(purpose: &str, text: &str) -> String {
     format!("{text}check {}\n", checksum(purpose, text))
 }

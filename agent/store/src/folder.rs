@@ -20,8 +20,8 @@ const DEPTH_MAX: usize = 3;
 #[derive(Debug)]
 pub struct Folder {
     path: PathBuf,
-    /// The lock file is never unlinked: the lock belongs to the file, so its name must always mean
-    /// the same file.
+    /// The open lock file. It is never deleted, because two agents could then lock different files
+    /// with the same name.
     lock: File,
 }
 
@@ -75,7 +75,7 @@ impl Drop for Folder {
     }
 }
 
-/// Recursively rejects files of other users and removes group and other permissions from ours.
+/// Recursively removes group and other permissions, and fails if a file belongs to another user.
 /// Skips symbolic links, since the agent creates none.
 fn enforce_private(path: &Path, depth: usize) -> Result<(), StoreError> {
     let fail = |attempt, error: io::Error| StoreError::io(attempt, path, &error);

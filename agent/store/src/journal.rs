@@ -30,8 +30,7 @@ pub(super) const COMPACT_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// The file name in the data directory.
 pub(super) const NAME: &str = "journal";
 
-/// Names of the companion files: the temporary file of a rewrite, the copy of a damaged journal,
-/// and a torn tail.
+/// File name of the new journal while a rewrite is in progress.
 pub(super) const TEMP_NAME: &str = "journal.new";
 pub(super) const DAMAGED: &str = "journal.damaged";
 pub(super) const TORN: &str = "journal.torn";
@@ -48,7 +47,7 @@ pub struct Journal {
     file: File,
     /// The node that owns the journal; `None` if neither the header nor a record identifies it.
     owner: Option<NodeId>,
-    /// The node's label, once it is known.
+    /// The node's name and cluster, once they are known.
     label: Option<Label>,
     /// The offset of the next commit, right after the last valid one.
     end: u64,
@@ -56,16 +55,16 @@ pub struct Journal {
     commit: u64,
     /// The sizes of the live records.
     live: LiveBytes,
-    /// `tidy` rewrites the file only if it is longer than this, in bytes. A failed rewrite raises
-    /// it, so that a full disk is not retried after every commit.
+    /// File size above which the journal is compacted automatically, in bytes. It is raised after a
+    /// failed compaction, so that a full disk does not cause a retry after every commit.
     rewrite_threshold: u64,
-    /// Whether the last rewrite failed. The next one waits until the file is longer than
-    /// `rewritten_from`.
+    /// Whether the last compaction failed. If so, the next one waits until the file exceeds
+    /// `rewrite_threshold`.
     rewrite_failed: bool,
     /// Whether anything before `end` is unreadable.
     damaged: bool,
-    /// Damaged data dropped by rewrites since the agent started. The agent still has it in memory,
-    /// but the file no longer mentions it.
+    /// Corrupt records that compaction has dropped from the file since the agent started. They are
+    /// remembered so that a backup can report that it is incomplete.
     lost: Damage,
     /// The number of bytes after `end`: the remains of an unfinished commit, or of commits that the
     /// disk damaged.
@@ -74,10 +73,10 @@ pub struct Journal {
     is_marked: bool,
     /// Whether the header is unreadable.
     is_header_damaged: bool,
-    /// Whether the file was truncated within the contents that it was created with.
+    /// Whether the file is cut off within the records that were written when it was created.
     is_truncated: bool,
-    /// Set once the on-disk state is unknown. After a failed sync the page cache may show bytes
-    /// that the disk never received, so no later commit can be guaranteed.
+    /// The error that left the on-disk state unknown; all later commits fail with it. After a
+    /// failed sync, the page cache can hold bytes that never reached the disk.
     failed: Option<StoreError>,
 }
 
@@ -161,8 +160,8 @@ impl Journal {
         )
     }
 
-    /// Scans the file and positions the journal after its last valid commit. `keep` converts each
-    /// value for storage, and `size` returns the length of a converted value.
+    /// Scans the file and positions the journal after its last valid commit. `convert_value`
+    /// converts each value for storage, and `size` returns the length of a converted value.
     fn recover<V>(
         &mut self,
         keep: impl FnMut(&[u8], ValueLocation) -> V,
@@ -180,8 +179,8 @@ impl Journal {
         Ok(replay.contents)
     }
 
-    /// Truncates the bytes after the last commit and saves them to a separate file. Unless a power
-    /// failure left them, they are the remains of acknowledged commits that the disk damaged.
+    /// Cuts off the incomplete commit at the end of the file, and saves its bytes to a separate
+    /// file. They are saved because they could be an acknowledged commit that the disk corrupted.
     fn truncate_torn_tail(&mut self) -> Result<(), StoreError> {
         if self.torn == 0 {
             return Ok(());
@@ -222,8 +221,8 @@ impl Journal {
         self.commit
     }
 
-    /// Returns whether the file was truncated within its initial contents, which a power failure
-    /// cannot cause.
+    /// Returns whether the file is cut off within the records that were written when it was
+    /// created. A power failure cannot cause this.
     pub(super) fn is_truncated(&self) -> bool {
         self.is_truncated
     }
@@ -277,8 +276,8 @@ impl Journal {
     /// Returns the damage found by a scan of the file.
     fn damage<V>(&self, replay: &Replay<V>) -> Damage {
         let mut damage = replay.contents.damage();
-        // Everything before `end` was acknowledged, so a missing tail here is damage, not a torn
-        // write.
+        // Every commit before `self.end` was acknowledged. If the scan stops earlier, the rest is
+        // corrupt and not just an interrupted write.
         damage.unnamed += usize::from(replay.end < self.end);
         damage
     }
@@ -425,7 +424,7 @@ impl Disk for Journal {
         if rebound.is_err() && self.failed.is_none() {
             self.owner = before;
         }
-        // The label and `node.about` describe the previous owner.
+        // Drop the label and delete `node.about`, because both describe the previous owner.
         self.label = None;
         let about = self.folder.path().join(node_info::NAME);
         rebound
@@ -441,8 +440,8 @@ impl Disk for Journal {
             record::append(&mut out, self.end, place, &RecordSubject::Mark, &[]);
             self.append(&out)?;
             self.is_marked = true;
-            // `node.about` does not count the marker, so losing the marker does not look like a
-            // lost commit.
+            // `node.about` gets the commit count without the close marker. Otherwise a lost marker
+            // would be reported as a lost commit.
             self.write_about(before)?;
         }
         Ok(())
@@ -457,8 +456,8 @@ pub(super) fn read(path: &Path) -> io::Result<RecoveredState> {
 }
 
 /// Durably writes a new journal file. Each record is its own commit, so that damage to one does not
-/// affect the others, and a final marker confirms the last. Commit numbers continue from `before`,
-/// so they never decrease.
+/// affect the others. A final marker shows that the file is complete. Commit numbers continue from
+/// `last_commit`, so they never decrease.
 pub(super) fn create<V>(
     path: &Path,
     owner: &NodeId,

@@ -24,7 +24,7 @@ use super::{StoreError, files};
 /// The file name in the data directory.
 pub(super) const NAME: &str = "node.key";
 
-/// The file name of a new key until the journal is rebound to its node.
+/// File name of a new key until the journal has been assigned to the new node id.
 pub(super) const PENDING_NAME: &str = "node.key.new";
 
 /// The temporary file name used while a new key is written.
@@ -102,8 +102,8 @@ impl NewKey {
         self.key.node_id()
     }
 
-    /// Renames the key to its final name, once the journal belongs to its node. Returns the key,
-    /// and the path at which the previous key is kept.
+    /// Renames the key file to its final name. Call it after the journal has been assigned to the
+    /// key's node. Returns the key, and the path at which the previous key is kept.
     ///
     /// # Errors
     /// [`StoreError`]; the next start then completes the change.

@@ -62,13 +62,14 @@ pub use writer::{DiskOwner, GROUP_BYTES_MAX, Health, Store};
 /// One write operation within a commit.
 #[derive(Debug, Clone)]
 pub enum Write {
-    /// A replica operation. A writer's last `Seen` wins, even if it is lower.
+    /// An update to the stored CRDT replica. For version-vector entries (`Seen`), the last write
+    /// wins even if its sequence number is lower.
     Replica(StoreOp),
     /// Set a metadata value, replacing any previous one.
     Meta {
-        /// At most [`META_NAME_BYTES_MAX`] bytes.
+        /// The metadata key, at most [`META_NAME_BYTES_MAX`] bytes long.
         name: &'static str,
-        /// At most [`VALUE_BYTES_MAX`] bytes.
+        /// The value to store, at most [`VALUE_BYTES_MAX`] bytes long.
         value: Vec<u8>,
     },
     /// Delete a metadata value.
@@ -121,7 +122,7 @@ pub trait Disk: Send + 'static {
     /// Reclaims the space of all superseded records.
     ///
     /// # Errors
-    /// As for [`Disk::tidy`].
+    /// [`StoreError`]; committed data is unaffected.
     fn compact(&mut self) -> Result<(), StoreError>;
 
     /// Returns the size on disk, in bytes.
@@ -144,8 +145,8 @@ pub trait Disk: Send + 'static {
         Ok(())
     }
 
-    /// Writes a marker that all commits so far were acknowledged, so that an unreadable one later
-    /// counts as damage rather than a torn write.
+    /// Writes a clean-shutdown marker. If an earlier commit later turns out to be unreadable, the
+    /// marker shows that it is corrupt and was not merely interrupted.
     ///
     /// # Errors
     /// [`StoreError`]; no data is lost.

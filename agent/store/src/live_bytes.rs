@@ -15,14 +15,14 @@ use super::replay::JournalContents;
 pub(super) struct LiveBytes {
     changes: ChangeSizes,
     meta: HashMap<String, u64>,
-    /// The size of the last full GC watermark record. Later incremental GC records count as
-    /// reclaimable.
+    /// The size of the last record that holds the whole garbage-collection watermark. Incremental
+    /// updates to the watermark are not counted, since compaction merges them.
     floor: u64,
     bytes: u64,
 }
 
-/// The size of each change, grouped by writer: there are many changes but few writers, so each id
-/// is stored once.
+/// The size of each change, by writer and sequence number. Grouping by writer saves memory, since
+/// there are many changes but few writers.
 #[derive(Debug, Default)]
 struct ChangeSizes(BTreeMap<Writer, BTreeMap<u64, u32>>);
 

@@ -10,8 +10,8 @@ use super::record::{self, Value};
 use super::replay::JournalContents;
 use super::{Damage, Disk, RecoveredState, Report, StoreError, Write};
 
-/// An in-memory disk shared by all its clones. A simulated agent crashes by dropping its clone, and
-/// its successor finds exactly what was committed.
+/// An in-memory disk shared by all its clones. To simulate a crash, drop the agent's clone; an
+/// agent restarted on another clone sees exactly the committed data.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<MemoryDiskState>>,
@@ -68,8 +68,8 @@ impl Disk for MemoryDisk {
 
     fn copy_to(&mut self, path: &Path) -> Result<Damage, StoreError> {
         let state = self.lock();
-        // A placeholder owner is enough: simulated hosts have no data directory that could be mixed
-        // up.
+        // The copy gets an all-zero node id as its owner. The owner only guards against mixed-up
+        // data directories, which simulated hosts do not have.
         create(path, &NodeId([0; 32]), state.commits, &state.contents, |value| Ok(value.clone()))?;
         Ok(state.contents.damage())
     }

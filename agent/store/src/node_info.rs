@@ -22,14 +22,14 @@ pub(super) const TEMP_NAME: &str = "node.about.new";
 pub struct Label {
     /// The node's display name.
     pub name: String,
-    /// The agent's boot number.
+    /// A number that increases with each start of the agent.
     pub boot: u64,
     /// The id and name of the node's cluster.
     pub datacenter: Option<(DataCenterId, String)>,
 }
 
 impl Label {
-    /// Returns whether `other` has the same name and cluster, ignoring the boot number.
+    /// Returns whether `other` has the same node name and cluster. The `boot` field is ignored.
     pub fn has_same_names(&self, other: &Self) -> bool {
         self.name == other.name && self.datacenter == other.datacenter
     }

@@ -15,9 +15,9 @@ use super::{Label, RecoveredState};
 /// The state of one cluster, reconstructed from the changes in a data directory.
 #[derive(Debug)]
 pub struct RecoveredCluster {
-    /// The cluster's surviving changes.
+    /// A replica built from the cluster's changes that are still readable.
     pub replica: Replica,
-    /// The cluster's members, as far as those changes name them.
+    /// The cluster's members, according to the readable changes.
     pub roster: Roster,
 }
 
@@ -69,7 +69,7 @@ fn describe_from_label(node: &NodeId, label: &Label) -> String {
 }
 
 fn describe_from_changes(image: &RecoveredState, node: &NodeId) -> String {
-    // Any key can read a replica, and nothing is written with this one.
+    // Loading a replica requires a key pair. A dummy one is enough, because nothing is signed here.
     let reader = Keypair::from_seed([0; 32]);
     let now = Now { mono: std::time::Duration::ZERO, wall_ms: 0 };
     let mut traces = RecoveredCluster::all(image, &reader, now);

@@ -51,17 +51,18 @@ pub(super) enum Kind {
     Mark = 7,
     /// The node that owns the journal.
     Owner = 8,
-    /// A metadata value was damaged and has not been set since.
+    /// Records that a metadata value was corrupt and has not been set again.
     Lost = 9,
-    /// An unreadable region of the previous file was omitted from this one.
+    /// Records that an unreadable region was dropped when the journal was rewritten.
     Gap = 10,
     /// All earlier damage has been repaired.
     Repaired = 11,
     /// The full GC watermark.
     Floor = 12,
-    /// One completed GC round, which advances the watermark.
+    /// One completed garbage-collection round, which advances the watermark.
     Cut = 13,
-    /// The signed head that remains of a writer's discarded latest change.
+    /// The signed id and hash of a writer's latest change. It is kept as proof of that change after
+    /// the change itself is discarded.
     Tally = 14,
 }
 
@@ -111,7 +112,8 @@ impl RecordHeader {
         let (kind, last) = (Kind::parse(fixed[4])?, fixed[5]);
         let key_len = usize::from(u16::from_be_bytes([fixed[6], fixed[7]]));
         let value_len = u32::from_be_bytes(array(&fixed[..4])) as usize;
-        // Run the cheap checks first: after damage, this is called at every byte offset.
+        // The cheap checks come before the checksum, because a scan calls this at every byte offset
+        // of a damaged region.
         if last > 1 || value_len > VALUE_BYTES_MAX || !kind.is_valid_key_len(key_len) {
             return None;
         }
@@ -250,7 +252,7 @@ pub(super) fn subject_and_value(
     Ok((subject, value))
 }
 
-/// Maximum extra size of a change that was signed in a batch, in bytes.
+/// Maximum number of bytes that a batch signature adds to an encoded change.
 const SIGNED_TOGETHER_BYTES_MAX: usize = 192;
 
 /// Estimates the size of a write in the journal, without encoding changes.
@@ -259,7 +261,7 @@ const SIGNED_TOGETHER_BYTES_MAX: usize = 192;
 /// [`StoreError`] if the write exceeds a record's limits.
 pub(super) fn estimate_size(write: &Write) -> Result<usize, StoreError> {
     let value = match write {
-        // A change is always within the value size limit.
+        // A change needs no size check, because it is always smaller than `VALUE_BYTES_MAX`.
         Write::Replica(StoreOp::Put(change)) => change.size_bytes() + SIGNED_TOGETHER_BYTES_MAX,
         _ => subject_and_value(write)?.1.len(),
     };

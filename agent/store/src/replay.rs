@@ -22,14 +22,15 @@ pub(super) struct JournalContents<V> {
     pub(super) meta: BTreeMap<String, V>,
     /// The node that owns the journal.
     pub(super) owner: Option<NodeId>,
-    /// Whether any marker was read. Every journal is created with one.
+    /// Whether a marker record was read. Every new journal ends with one, so a file without any has
+    /// been truncated.
     pub(super) marked: bool,
     seen: BTreeMap<Writer, u64>,
-    /// The signed heads that remain of writers' discarded latest changes.
+    /// For each writer whose latest change was discarded: the signed id and hash of that change.
     tallies: BTreeMap<Writer, V>,
     /// The last full GC watermark record.
     floor: Option<V>,
-    /// The GC rounds recorded since then.
+    /// The garbage-collection rounds recorded after the last full watermark record.
     gc_rounds: Vec<V>,
     lost_floor: bool,
     lost_changes: BTreeSet<Dot>,
@@ -100,8 +101,8 @@ impl<V> JournalContents<V> {
             }
             (RecordSubject::Cut, Some(value)) => self.gc_rounds.push(value),
             (RecordSubject::Floor | RecordSubject::Cut, None) => self.lost_floor = true,
-            // Losing a signed head is harmless: peers just trust less of what this node claims to
-            // have seen.
+            // A corrupt record of this kind is dropped without reporting damage. It only proves to
+            // peers that this node received a writer's latest change.
             (RecordSubject::Tally(writer), Some(value)) => drop(self.tallies.insert(writer, value)),
             (RecordSubject::Tally(writer), None) => drop(self.tallies.remove(&writer)),
             (RecordSubject::Mark, _) => self.marked = true,
@@ -124,9 +125,9 @@ impl<V> JournalContents<V> {
         }
     }
 
-    /// Returns the records that carry known damage into a new file, so that lost metadata and gaps
-    /// stay reported until repaired. A lost change needs none, since the version vector excludes
-    /// it.
+    /// Returns the records that a rewritten journal needs in order to keep reporting lost metadata
+    /// and unreadable regions. Lost changes need no record, because the version vector already
+    /// excludes them.
     pub(super) fn damage_records(&self) -> impl Iterator<Item = RecordSubject> {
         let lost = self.lost_meta.iter().cloned().map(RecordSubject::Lost);
         lost.chain((self.unnamed > 0).then_some(RecordSubject::Gap))
@@ -147,8 +148,8 @@ impl<V> JournalContents<V> {
         self.floor.as_ref()
     }
 
-    /// Returns the GC watermark. It is empty if a change was lost, since this disk then lacks data
-    /// that the members assume it has.
+    /// Returns the garbage-collection watermark. If a change was lost, it returns an empty one,
+    /// because the watermark would falsely claim that this node has all changes below it.
     pub(super) fn watermark(
         &self,
         mut fetch: impl FnMut(&V) -> io::Result<Value>,
@@ -167,15 +168,17 @@ impl<V> JournalContents<V> {
         Ok(floor)
     }
 
-    /// Returns the version vector of the writers that `floor` has not closed, each capped before
-    /// its first lost change. Empty if there is unidentified damage.
+    /// Returns the version vector, without the writers that the watermark has retired. Each entry
+    /// stops before the writer's first lost change. The vector is empty if a damaged record could
+    /// not be identified.
     pub(super) fn seen(&self, floor: &GcWatermark) -> Vec<(Writer, u64)> {
         let mut seen = self.seen_before_damage();
         seen.retain(|(writer, _)| !floor.has_closed(writer));
         seen
     }
 
-    /// Returns the signed heads of the writers that `floor` has not closed.
+    /// Returns the signed id and hash of each writer's discarded latest change. Writers that the
+    /// watermark has retired are skipped.
     pub(super) fn tallies(&self, floor: &GcWatermark) -> impl Iterator<Item = (&Writer, &V)> {
         self.tallies.iter().filter(|(writer, _)| !floor.has_closed(writer))
     }
@@ -244,7 +247,8 @@ impl<V> Replay<V> {
         let open = self.open.get_or_insert_with(|| {
             let whole = place.index == 0;
             if whole {
-                // Bytes before the start of a commit belonged to acknowledged commits.
+                // Unreadable bytes before the first record of a commit count as damage, because
+                // they belonged to an earlier, acknowledged commit.
                 self.contents.unnamed += usize::from(self.gap);
                 self.end = at;
             }
@@ -279,7 +283,8 @@ impl<V> Replay<V> {
         }
     }
 
-    /// Applies the readable records of the open commit.
+    /// Applies the readable records of the commit that is being read, and counts its missing
+    /// records as damage.
     fn apply_open_commit(&mut self) {
         let Some(open) = self.open.take() else { return };
         for (subject, value) in open.records {

@@ -26,7 +26,8 @@ pub(super) struct JournalScan<V> {
     pub(super) records: u64,
 }
 
-/// Replays the first `len` bytes of the file. `keep` converts each intact value for storage.
+/// Replays the first `len` bytes of the journal file. `convert_value` converts each intact value
+/// for storage.
 pub(super) fn scan<V>(
     file: &File,
     len: u64,
@@ -76,7 +77,7 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// Returns `wanted` bytes from offset `at`, or fewer at the end of the file.
+    /// Returns `count` bytes from offset `at`, or fewer at the end of the file.
     fn bytes(&mut self, at: u64, wanted: usize) -> io::Result<&[u8]> {
         let left = usize::try_from(self.len.saturating_sub(at)).unwrap_or(usize::MAX);
         let wanted = wanted.min(left);

@@ -9,15 +9,15 @@ use peerage_crdt::{Dot, GcWatermark, Writer};
 /// All committed state that can be read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveredState {
-    /// The signed changes, sorted by dot.
+    /// The signed changes, sorted by writer and sequence number.
     pub changes: Vec<Arc<[u8]>>,
     /// The version vector. It excludes changes lost to damage, so that they are fetched again from
     /// other nodes.
     pub seen: Vec<(Writer, u64)>,
-    /// The signed heads that remain of writers' latest changes after those were discarded.
+    /// For each writer whose latest change was discarded: the signed id and hash of that change.
     pub tallies: Vec<Arc<[u8]>>,
-    /// The GC watermark. It is empty if a change was lost: the node then lacks data that the
-    /// members assume it has, and must resync from one of them.
+    /// The garbage-collection watermark, below which every member has all changes. It is empty if a
+    /// change was lost, and the node must then resync from another member.
     pub floor: GcWatermark,
     /// The metadata, by name.
     pub meta: BTreeMap<String, Vec<u8>>,
@@ -28,12 +28,12 @@ pub struct RecoveredState {
 /// Committed data that can no longer be read, and is missing from the recovered state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Damage {
-    /// Changes with a bad checksum, sorted by dot.
+    /// The ids (writer and sequence number) of the changes with a bad checksum, sorted.
     pub changes: Vec<Dot>,
     /// Metadata names whose value has a bad checksum.
     pub meta: Vec<String>,
-    /// The number of regions too damaged to identify their records. If there are any, anything may
-    /// be missing, so `seen` is empty.
+    /// The number of regions too damaged to identify their records. If there are any, any change
+    /// could be missing, so the recovered version vector is empty.
     pub unnamed: usize,
     /// Whether the GC watermark has a bad checksum.
     pub floor: bool,

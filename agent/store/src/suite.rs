@@ -27,7 +27,7 @@ use super::{
 };
 use super::{VALUE_BYTES_MAX, Write};
 
-// ---- Every disk.
+// ---- Tests that run on both storage backends.
 
 #[test]
 fn committed_data_survives_a_crash() {
@@ -115,7 +115,7 @@ fn on_each_disk(test: impl Fn(&dyn Fn() -> Box<dyn Disk>)) {
     test(&|| Box::new(journal(dir.path())));
 }
 
-// ---- The journal.
+// ---- Tests of the journal file.
 
 #[test]
 fn commit_torn_at_any_byte_is_dropped_entirely() {
@@ -182,7 +182,8 @@ fn earlier_damage_is_reported_and_excluded_from_vector() {
     assert_eq!(image.changes, vec![change_bytes(1, 1), change_bytes(2, 1)]);
     assert_eq!(image.seen, vec![(writer(1), 1), (writer(2), 9)]);
     assert!(image.meta.is_empty());
-    // Rewriting a change repairs it, but lost metadata is reported until `Mended`.
+    // Committing a lost change again repairs it. Lost metadata stays reported until `Write::Mended`
+    // is committed.
     disk.commit(&[change(1, 2)]).unwrap();
     assert_eq!(disk.load().unwrap().damage.changes, vec![]);
     disk.tidy().unwrap();
@@ -197,8 +198,8 @@ fn earlier_damage_is_reported_and_excluded_from_vector() {
     assert!(dir.path().join("journal.damaged").exists());
 }
 
-/// Members assume that each of them has everything below the GC watermark, so a disk that lost a
-/// change must drop the watermark.
+/// The garbage-collection watermark claims that this node has every change below it. A disk that
+/// lost a change must therefore drop the watermark.
 #[test]
 fn lost_change_invalidates_the_gc_watermark() {
     let dir = tempfile::tempdir().unwrap();
@@ -286,7 +287,7 @@ fn journal_format_matches_golden_file() {
     assert_eq!(journal(dir.path()).load().unwrap(), expected);
 }
 
-/// Returns a GC round that closes writer 9.
+/// Returns a garbage-collection round that retires test writer 9.
 fn gc_round(after: u64) -> GcCertificate {
     let closing = ClosedWriter { writer: writer(9), seen: 2, beyond: vec![4] };
     let vector = VersionVector::from(vec![(writer(1), 1)]);
@@ -343,8 +344,8 @@ fn repeated_overwrites_keep_the_file_bounded() {
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
 }
 
-/// The live size must be updated on every commit. Otherwise changes loaded at startup and discarded
-/// later stay until the file has doubled.
+/// The size of the live records must be updated on every commit. Otherwise, discarding changes that
+/// were loaded at startup would not trigger compaction until the file had doubled.
 #[test]
 fn changes_discarded_after_startup_are_compacted() {
     let dir = tempfile::tempdir().unwrap();
@@ -374,7 +375,7 @@ fn changes_discarded_after_startup_are_compacted() {
     assert_eq!(journal(dir.path()).load().unwrap().changes.len(), 4);
 }
 
-// ---- The store.
+// ---- Tests of `Store`.
 
 #[tokio::test]
 async fn queued_commits_share_the_next_group_in_order() {
@@ -383,8 +384,8 @@ async fn queued_commits_share_the_next_group_in_order() {
     let mut first = Box::pin(commit_change(&store, 1));
     assert!(futures_util::poll!(&mut first).is_pending());
     script.entered.recv().unwrap();
-    // The disk is blocked in the first commit. The channel is FIFO, and each future runs only when
-    // polled.
+    // The disk is now blocked in the first commit. Polling each further commit once puts it in the
+    // queue, in this order.
     let mut rest = VecDeque::new();
     for seq in 2..=50 {
         let mut commit = Box::pin(commit_change(&store, seq));
@@ -561,7 +562,8 @@ fn write_change(replica: &mut Replica, text: String) -> SignedChange {
     replica.write(&path, edit, actor, 1, now).unwrap().0.change.unwrap()
 }
 
-/// Returns a change of writer `n` with an invalid signature, which a disk does not check.
+/// Returns an encoded change of the given test writer. Its signature is invalid, which does not
+/// matter because a disk does not check signatures.
 pub(super) fn change_bytes(n: u8, seq: u64) -> Arc<[u8]> {
     static SAMPLE: LazyLock<Change> =
         LazyLock::new(|| Change::clone(&write_change(&mut replica(), "x".to_owned())));

@@ -35,7 +35,7 @@ pub const GROUP_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub struct Store {
     jobs: mpsc::Sender<Job>,
     health: watch::Receiver<Health>,
-    /// The size on disk, as last reported by the owner.
+    /// The size on disk, as last reported by the [`DiskOwner`] task.
     size_bytes: Arc<AtomicU64>,
     /// The backup directory, locked while a backup file is created there.
     backups: Arc<Mutex<PathBuf>>,
@@ -48,9 +48,9 @@ pub struct Health {
     pub failing: Option<StoreError>,
     /// The number of failed commits since startup.
     pub failures: u64,
-    /// The size in bytes of the largest group among the commits that failed in a row, at most
-    /// [`VALUE_BYTES_MAX`]. The disk counts as healthy again after a commit of at least this size
-    /// succeeded.
+    /// The size of the largest recently failed commit group, in bytes, capped at
+    /// [`VALUE_BYTES_MAX`]. The disk counts as healthy again only after a commit of at least this
+    /// size succeeds.
     pub wanted: usize,
 }
 
@@ -154,7 +154,8 @@ impl Store {
         if bytes <= VALUE_BYTES_MAX {
             return self.commit(vec![trial(bytes), over()]).await;
         }
-        // Each probe value grows the journal until it is compacted.
+        // The probe exceeds the size limit of one value, so it is written in parts. Each part grows
+        // the journal, and the compaction at the end frees the space again.
         let mut left = bytes;
         let mut taken = Ok(());
         while left > 0 && taken.is_ok() {
@@ -228,7 +229,8 @@ impl Store {
     pub async fn close(&self) {
         let (answer, closed) = oneshot::channel();
         if self.jobs.send(Job::Close(answer)).await.is_ok() {
-            // An error also means that the thread has ended.
+            // The result is ignored, because a dropped sender also means that the store's thread
+            // has ended.
             let _ = closed.await;
         }
     }
@@ -291,8 +293,8 @@ impl<D: Disk> DiskOwner<D> {
         }
     }
 
-    /// Runs a job, grouping a commit with those queued behind it. Returns `None` for the owner
-    /// after a close.
+    /// Runs a job. A commit is grouped with the commits queued behind it. Returns `self`, or `None`
+    /// if the job closed the store, and the reply to send.
     fn perform(mut self, job: Job) -> (Option<Self>, Reply) {
         let reply: Reply = match job {
             Job::Commit(writes, answer) => {
@@ -382,7 +384,8 @@ impl CommitGroup {
                     health.wanted = health.wanted.max(self.bytes.min(VALUE_BYTES_MAX));
                     true
                 }
-                // A small commit can succeed on a disk that is too full for a larger one.
+                // Keep reporting the failure, because a small commit can succeed on a disk that is
+                // too full for a larger one.
                 Ok(()) if self.bytes < health.wanted => false,
                 Ok(()) => {
                     health.wanted = 0;

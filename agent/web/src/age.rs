@@ -1,4 +1,5 @@
-//! Human-readable ages. The script keeps ages up to date while a page is open.
+//! Formats durations and relative times such as "5 min ago". The page's JavaScript keeps them up to
+//! date while the page is open.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,7 +14,7 @@ impl View {
         HumanDuration(Duration::from_secs(seconds)).to_localized(self.messages().shell.units)
     }
 
-    /// Renders an age in its two largest units.
+    /// Renders an elapsed time using its two largest units, such as hours and minutes.
     pub(super) fn age(&self, seconds: f64) -> Markup {
         let seconds = seconds.max(0.0) as u64;
         html! { span data-age=(seconds) { (self.duration(seconds)) } }

@@ -17,7 +17,8 @@ pub(super) async fn show(view: View, Path(path): Path<String>) -> Response {
     page(view, path, None).await
 }
 
-/// Sends a test message to a target and shows the result on the same page.
+/// Sends a test message to the notification or metrics target that the document configures, and
+/// shows the result on the apply-status page.
 pub(super) async fn test(view: View, Path(path): Path<String>) -> Response {
     let tested = view.call(TestTarget { path: path.clone() }).await;
     page(view, path, Some(tested)).await
@@ -79,7 +80,8 @@ async fn page(view: View, path: String, tested: Option<Result<Tested, ApiError>>
     view.page_with_sidebar(&title, "settings", None, &content)
 }
 
-/// Returns whether the document is a target that the user may test.
+/// Returns whether the document configures a notification or metrics target, and the user is
+/// allowed to test it.
 async fn can_test(view: &View, path: &str) -> bool {
     let test = TestTarget { path: path.to_owned() };
     let document = view.call(GetDocument { path: path.to_owned(), ..GetDocument::default() }).await;

@@ -1,4 +1,5 @@
-//! The notice on a document whose secrets are withheld, and its form that approves the destination.
+//! The notice for a document whose secrets are not sent to their destination until that is
+//! approved, and the form that approves it.
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -12,7 +13,8 @@ use super::settings::page_of;
 use super::value::format_value;
 use super::view::View;
 
-/// Returns the notice, or nothing if the document needs no approval.
+/// Renders the notice that the destination of a document's secrets awaits approval. Empty if the
+/// document needs no approval.
 pub(super) async fn notice(view: &View, path: &str) -> Markup {
     let all = view.visible_items(ListPendingApprovals { prefix: path.to_owned() }).await;
     let Some(pending) = all.into_iter().find(|pending| pending.path == path) else {

@@ -107,7 +107,8 @@ async fn page(view: &View, node: &str, since: Since, error: Option<&ApiError>) -
         };
     let entries = list.into_iter().map(Lazy::make).filter(|entry| sight.is_visible(entry));
     let entries: Vec<AuditEntry> = entries.take(SHOWN_MAX).collect();
-    // The form submits an absolute time, so that it reverts exactly what is shown.
+    // Convert the start time to an absolute one, which the revert form submits. The revert then
+    // covers the same changes as the page.
     let since = Since::At(since.ms(view.agent.now_ms()));
     let would = view.call(revert_request(&member.id, since, true)).await;
     let words = &view.messages().audit;
@@ -194,7 +195,7 @@ fn entry_item(view: &View, entry: &AuditEntry) -> Markup {
     }
 }
 
-/// Renders what is reverted in each document, and what cannot be.
+/// Renders the fields that a revert changes in each document, and those that it cannot restore.
 fn revert_summary(view: &View, taken: &NodeRevertOutcome) -> Markup {
     let words = &view.messages().audit;
     let NodeRevertOutcome { documents, lost, invites, members, .. } = taken;

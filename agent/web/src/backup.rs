@@ -12,7 +12,7 @@ use super::view::View;
 /// URL path of the download.
 pub(super) const PATH: &str = "/backup";
 
-/// Renders the panel, with an explanation of the file.
+/// Renders the panel with the backup download button and a description of the backup file.
 pub(super) fn panel(view: &View) -> Markup {
     let words = &view.messages().settings;
     html! {

@@ -1,5 +1,5 @@
-//! Actions on a whole document: the confirmation of a write with its undo button, removal, revert,
-//! and keeping a trial.
+//! Web UI actions on a whole settings document: show the result of a write with an undo button,
+//! remove the document, revert it, and confirm a trial change.
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -21,14 +21,15 @@ use super::view::View;
 /// Duration of a trial started from the web UI, in seconds.
 pub(super) const TRY_SECONDS: u64 = 60;
 
-/// How many seconds before the end of a trial its page starts polling.
+/// A document's page starts polling when a trial change has at most this many seconds left, so that
+/// it shows the rollback.
 const POLL_WINDOW_SECONDS: u64 = 90;
 
 /// The query parameters after a write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct AfterWriteQuery {
-    /// The stamp of the write.
+    /// The stamp (unique change ID) of the write that was just made.
     saved: Option<String>,
     /// Set if the write was an undo.
     undone: Option<String>,
@@ -49,7 +50,8 @@ pub(super) async fn fetch_document(view: &View, path: &str) -> ApiResult<Option<
 /// Redirects to the document's page, with the confirmation of the write.
 pub(super) fn redirect_after_write(path: &str, written: &WriteOutcome) -> Response {
     let page = page_of(path);
-    // A no-op write gets no confirmation, because its stamp is that of an older change.
+    // Show no confirmation if the write changed nothing, because the returned stamp then identifies
+    // an older change.
     let way = match written.changed {
         true => format!("{page}?saved={}", url_encoded(&written.stamp, false)),
         false => page,
@@ -65,8 +67,8 @@ enum Undo {
     Remove,
 }
 
-/// Returns the change with this stamp if the current user made it, and how to undo it if that would
-/// affect no other change.
+/// Looks up the change with this stamp, provided that the current user made it. Also returns how to
+/// undo it, or `None` for that part if an undo would affect other changes.
 async fn find_own_change(
     view: &View,
     path: &str,
@@ -86,8 +88,8 @@ async fn find_own_change(
     let before = changes.next();
     let undo = match before {
         Some(before) if !before.removed => Some(Undo::Revert(before.stamp)),
-        // According to the history, the change created the document. Remove it only if no field
-        // came from elsewhere.
+        // No earlier state is stored. If this change did not create the document, offer no undo. If
+        // it did, undo by removing the document, but only if no field came from another change.
         None if !change.new => None,
         _ => {
             let fields = fetch_document(view, path).await.ok()?.map(|document| document.fields);
@@ -119,7 +121,7 @@ pub(super) async fn receipt(view: &View, path: &str, written: &AfterWriteQuery) 
                         button.btn.s-btn { (words.undo) }
                     }
                 } @else {
-                    // There are later changes, which an undo would also revert.
+                    // Offer the history instead of an undo, which could also revert other changes.
                     a.btn.s-btn href={ "/history/" (url_encoded(path, true)) } { (words.history) }
                 }
             }
@@ -138,7 +140,8 @@ pub(super) struct StampForm {
     stamp: String,
 }
 
-/// The form that keeps a trial, with the ETag that the page showed.
+/// The form that makes a trial change permanent. Carries the ETag of the document version that the
+/// page showed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct KeepTrialForm {
@@ -151,7 +154,7 @@ pub(super) async fn undo(
     Path(path): Path<String>,
     Form(StampForm { stamp }): Form<StampForm>,
 ) -> Response {
-    // The ETag protects changes that are written after this read.
+    // Read the ETag first, so that the undo fails instead of overwriting a concurrent change.
     let if_match = match fetch_document(&view, &path).await {
         Ok(document) => document.map(|document| document.etag),
         Err(error) => return view.error_page(&error),

@@ -19,7 +19,8 @@ use super::view::View;
 const SHOWN_MAX: usize = 50;
 const VALUE_CHARS_MAX: usize = 2000;
 
-/// The `take` value for entering a new value instead of choosing an edit.
+/// The value of the form's `take` field that means "use the typed value" instead of one of the
+/// conflicting edits.
 const OTHER: &str = "other";
 
 pub(super) async fn show(view: View) -> Response {
@@ -32,7 +33,7 @@ pub(super) async fn show(view: View) -> Response {
 pub(super) struct ConflictForm {
     path: String,
     field: String,
-    /// The stamp of an edit, or [`OTHER`].
+    /// The stamp (change ID) of the edit that the user chose, or [`OTHER`] to use the typed value.
     take: String,
     value: String,
 }
@@ -122,7 +123,8 @@ fn conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm) -> Ma
     }
 }
 
-/// Renders one side of a conflict. `change` is `None` for the current value.
+/// Renders one of the competing edits of a conflict. `change` is `None` for the winning edit, whose
+/// value is currently in effect.
 fn side_panel(view: &View, edit: &Edit, change: Option<&WrittenChange>, of: &str) -> Markup {
     let words = &view.messages().settings;
     let shows = change.is_none();

@@ -34,8 +34,9 @@ const BLANK_ROWS: usize = 8;
 /// Length in characters above which a value gets a textarea.
 const LONG_CHARS: usize = 60;
 
-/// Limits on the fields and value bytes of a form. Larger documents are written by programs. A
-/// browser sends each value twice, and percent-encoding can triple its size.
+/// Maximum number of fields of a document that can be edited in a form. [`VALUES_BYTES_MAX`] limits
+/// the total size of its values; it is low because a browser sends each value twice and
+/// percent-encoding can triple the size.
 const ROWS_MAX: usize = 500;
 const VALUES_BYTES_MAX: usize = 256 * 1024;
 
@@ -173,7 +174,7 @@ pub(super) async fn save(
         SetFields { path: path.clone(), set, unset, if_match, try_for, ..SetFields::default() };
     match view.call(request).await {
         Ok(written) => redirect_after_write(&path, &written),
-        // Another write came first.
+        // A concurrent write changed the document. Show the preview again, based on the new values.
         Err(error) if error.code == ErrorCode::Changed => {
             let document = fetch_document(&view, &path).await.ok().flatten();
             preview(&view, &path, document.as_ref(), &rows, None).await
@@ -320,15 +321,16 @@ fn form(
             div.foot {
                 @let lacks_type = offer.is_some_and(|offer| offer.lacks_type);
                 @if lacks_type { button.btn.primary name="again" value="true" { (words.next) } }
-                // An old document may have no type.
+                // Offer the preview for an existing document even if its `type` field is missing,
+                // as it can be in old documents.
                 @if !lacks_type || document.is_some() { button.btn.primary { (words.preview) } }
             }
         }
     }
 }
 
-/// Renders the input for an existing or schema-defined field. Live updates leave it alone while the
-/// user types.
+/// Renders the input for an existing or schema-defined field. Live page updates do not overwrite it
+/// while the user types.
 pub(super) fn field_input(
     view: &View,
     row: &Row,
@@ -377,8 +379,8 @@ fn stored_text(path: &str, document: Option<&StampedDocument>, row: &Row) -> Str
     value.map(|value| format_field(path, &row.field, value)).unwrap_or_default()
 }
 
-/// Returns whether a mistake in this document can disconnect hosts, in which case a trial is the
-/// default.
+/// Returns whether a mistake in this document can disconnect hosts. If so, the form defaults to a
+/// trial write, which is rolled back unless confirmed.
 fn can_disconnect_hosts(path: &str) -> bool {
     Section::of(path).is_some_and(|section| section.name.starts_with("network"))
 }
@@ -417,8 +419,9 @@ async fn preview(
                             }
                         }
                     }
-                    // Carry over all rows, so that the user can go back. `was` becomes the value
-                    // that this preview showed.
+                    // Keep all rows in hidden fields, so that the user can return to the form. Set
+                    // `was` to the stored value that this preview shows, to detect later concurrent
+                    // changes.
                     @for row in rows {
                         @let now = now(row);
                         @let value = if row.is_changed() { &row.value } else { &now };

@@ -21,7 +21,8 @@ const KEYS: [&str; 2] = ["kind", "node"];
 /// Number of events shown initially, and added by each request for older ones.
 const PAGE_SIZE: usize = 100;
 
-/// Event kinds in the group of problems. The other groups follow.
+/// Event kinds shown by the "Problems" filter. The next two constants list those of the "Nodes" and
+/// "Permissions" filters.
 const PROBLEMS: [&str; 4] = ["suspect", "down", "sign-in-failed", "duplicate"];
 const NODES: [&str; 13] = [
     "joined",
@@ -44,7 +45,7 @@ const RIGHTS: [&str; 3] = ["access", "signed-in", "sign-in-failed"];
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct EventListQuery {
-    /// The filter.
+    /// The filter expression from the search box.
     q: String,
     /// The selected group of event kinds.
     of: String,
@@ -88,7 +89,8 @@ pub(super) async fn show(view: View, Query(query): Query<EventListQuery>) -> Res
             @if events.is_empty() {
                 div.nil { h2 { (words.none) } p { (words.since) } }
             } @else {
-                // New events are held back behind this button while the user is reading.
+                // While the user is reading, the script does not insert new events but shows this
+                // button, which reveals them.
                 button.more-new type="button" hidden data-new=(words.new) {}
                 div lang="en" { (events_by_day(&events)) }
             }

@@ -9,7 +9,8 @@ const WORDS_MAX: usize = 8;
 pub(super) struct Filter<'f>(Vec<(Option<&'f str>, String)>);
 
 impl<'f> Filter<'f> {
-    /// Parses a filter. Only `keys` form pairs, and anything else is a plain word.
+    /// Parses a filter. A `key:value` term is recognized only if the key is in `keys`; any other
+    /// term is a plain search word.
     pub(super) fn parse(text: &'f str, keys: &[&str]) -> Self {
         let part = |word: &'f str| match word.split_once(':') {
             Some((key, value)) if keys.contains(&key) && !value.is_empty() => {

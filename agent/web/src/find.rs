@@ -42,7 +42,8 @@ pub(super) async fn show(view: View, Query(query): Query<SearchQuery>) -> Respon
     };
     guests.truncate(SHOWN_MAX);
     let mut documents = Vec::new();
-    // A user who may not read settings gets no documents.
+    // Ignore a failure to list the documents: a user without access to the settings just gets no
+    // document results.
     let listed = view.call(ListDocuments::default()).await;
     if let (false, Ok(list), Ok(sight)) = (filter.is_empty(), listed, view.visibility()) {
         for document in list {

@@ -54,11 +54,13 @@ pub(super) async fn topic(view: View, Path(name): Path<String>) -> Response {
 fn render_markdown(text: &str) -> Markup {
     let events = Parser::new_ext(text, Options::ENABLE_TABLES).filter_map(|event| match event {
         Event::Html(_) | Event::InlineHtml(_) => None,
-        // Drop the fence's info string, which only marks blocks for the tests to run.
+        // Drop the info string of a code fence. In the guide it only marks the examples that the
+        // tests run.
         Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(_))) => {
             Some(Event::Start(Tag::CodeBlock(CodeBlockKind::Indented)))
         }
-        // Links between topics name their files, so that they also work in the repository.
+        // Strip `.md` from links between topics. They point to Markdown files so that they also
+        // work in the repository.
         Event::Start(Tag::Link { link_type, dest_url, title, id }) if !dest_url.contains(':') => {
             let dest_url = dest_url.replacen(".md", "", 1).into();
             Some(Event::Start(Tag::Link { link_type, dest_url, title, id }))

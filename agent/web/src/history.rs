@@ -22,7 +22,7 @@ const SHOWN_MAX: usize = 500;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct HistoryQuery {
-    /// The stamp of the selected change. `None` selects the latest.
+    /// The stamp (change ID) of the selected change. `None` selects the latest.
     at: Option<String>,
 }
 

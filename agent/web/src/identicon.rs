@@ -6,7 +6,7 @@ use maud::{Markup, PreEscaped, html};
 /// Number of colours. The stylesheet defines them as the classes `h0`, `h1` and so on.
 const HUES: u8 = 12;
 
-/// The heraldic patterns of the shield, drawn in [`SPRITE`].
+/// Names of the patterns that a node's shield icon can have. Each is an SVG symbol in [`SPRITE`].
 const DIVISIONS: [&str; 8] =
     ["bend", "chevron", "chief", "cross", "fess", "pale", "pile", "quarter"];
 

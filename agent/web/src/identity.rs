@@ -15,7 +15,8 @@ pub(super) const PATH: &str = "/new-identity";
 /// Shows the confirmation form.
 pub(super) async fn show(view: View) -> Response {
     match view.agent.names().1 {
-        // A member has to leave first.
+        // A node in a cluster must leave it before resetting its identity, so redirect to the start
+        // page.
         Some(_) => Redirect::to("/").into_response(),
         None => confirm_page(&view, None),
     }
@@ -54,7 +55,8 @@ fn confirm_page(view: &View, error: Option<&ApiError>) -> Response {
     with_error_status(error, view.page(words.take_identity, Width::Narrow, &content))
 }
 
-/// Renders the result. The agent restarts with the new identity right afterwards.
+/// Renders the result of an identity reset. The agent restarts with the new identity right
+/// afterwards.
 fn result_page(view: &View, reset: &IdentityReset) -> Response {
     let words = &view.messages().start;
     let content = html! {

@@ -30,14 +30,14 @@ pub(super) fn effective_caller(
     let policy = agent.sign_in().rights().policy();
     match can_impersonate(&policy, &caller).then(|| impersonated_caller(&policy, id)).flatten() {
         Some(user) => (RequestContext { who: Ok(Arc::new(user)), ..asking }, Some(caller)),
-        // The user no longer exists, or the caller is no longer an administrator. Stay read-only,
-        // so that a page that is still open cannot act with the caller's own privileges.
+        // The impersonated user no longer exists, or the caller is no longer an administrator. Stay
+        // read-only, so that a page that is still open cannot act with the caller's own privileges.
         None => (asking, Some(caller)),
     }
 }
 
-/// Resolves the name or ID of a user to impersonate to the ID. The caller is checked first, so that
-/// others cannot use this to enumerate users.
+/// Resolves the name or ID of a user to impersonate to the user's ID. Returns `None` unless the
+/// caller is allowed to impersonate, so that this cannot be used to enumerate users.
 pub(super) fn resolve_user_id(policy: &Policy, caller: &Caller, user: &str) -> Option<String> {
     let account = || policy.access.account_named(user).map(|account| account.id.to_string());
     can_impersonate(policy, caller).then(account).flatten()

@@ -108,7 +108,7 @@ async fn page(
     with_error_status(error, view.page_with_sidebar(words.title, "joining", None, &content))
 }
 
-/// Renders newly created Join Information, which is shown only once.
+/// Renders a newly created invitation with its join string. The string is shown only this once.
 fn created_invite(view: &View, made: &CreatedInvite) -> Markup {
     let words = &view.messages().invitations;
     html! {
@@ -128,8 +128,8 @@ fn created_invite(view: &View, made: &CreatedInvite) -> Markup {
         @for warning in &made.warnings {
             div.notice.warned { i.g.warn aria-hidden="true" {} div lang="en" { p { (with_inline_code(&to_sentence(warning))) } } }
         }
-        // This page is the response to a form and does not update live, so link to the list that
-        // does.
+        // Link to the list of joined nodes in a new tab, because this page is a form response and
+        // does not update live.
         div.acts {
             a.btn href=(PATH) target="_blank" { (words.see_joined) }
             span.why { (words.new_tab) }

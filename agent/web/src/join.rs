@@ -26,7 +26,8 @@ use super::view::View;
 /// Timeout for the pre-join checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The join form. The first submission has only the Join Information, later ones also the options.
+/// The form for joining a cluster. The first submission has only the pasted invitation string;
+/// later ones also have this node's options.
 #[derive(Debug, Clone, Default)]
 struct JoinForm {
     token: String,
@@ -35,13 +36,13 @@ struct JoinForm {
     replace: bool,
     /// The addresses that this node will advertise.
     addresses: OwnAddresses,
-    /// Whether the user has reviewed the Join Information and pressed Join.
+    /// Whether the user has reviewed the invitation and pressed Join.
     joins: bool,
 }
 
 /// The outcome of the pre-join checks.
 enum JoinCheckOutcome {
-    /// Not run, because the form is incomplete.
+    /// The checks were not run, because the form is incomplete.
     NotYet,
     /// The checks timed out.
     TimedOut,
@@ -51,7 +52,7 @@ enum JoinCheckOutcome {
 /// Why joining failed.
 struct JoinFailure {
     error: ApiError,
-    /// Whether the chosen addresses were applied nevertheless.
+    /// Whether the addresses chosen in the form were saved on this node although the join failed.
     has_addresses: bool,
 }
 
@@ -126,7 +127,8 @@ async fn set_addresses_and_join(
     let has_addresses = request.is_some();
     if let Some(request) = request {
         let set = view.call(request).await;
-        // Drop the API's hint, which is for the CLI. The field is on this page.
+        // Drop the API's hint, which names a CLI command. Here the user corrects the address in the
+        // form.
         set.map_err(|error| JoinFailure {
             error: ApiError { hint: None, ..error },
             has_addresses: false,
@@ -332,8 +334,8 @@ fn checklist(view: &View, joining: &JoinForm, checks: &JoinCheckOutcome) -> Mark
     }
 }
 
-/// Returns the join progress so far. The script polls this, because the form's response arrives
-/// only at the end.
+/// Returns the completed steps of a running join as HTML. The page's script polls this, because the
+/// join form's response arrives only when the join has finished.
 pub(super) async fn steps(view: View) -> Response {
     let taken = view.call(GetStatus {}).await.ok().and_then(|status| status.joining);
     let words = &view.messages().join;

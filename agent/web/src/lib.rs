@@ -67,7 +67,8 @@ use peerage_services::access::RequestContext;
 
 use self::all_settings::{checks, import, rollback};
 
-/// Redirects a GET of a POST-only path, as happens after signing in, to the start page.
+/// Redirects to the start page. Handles a GET of a POST-only path, which happens when the sign-in
+/// page returns the user to such a path.
 async fn redirect_home() -> Redirect {
     Redirect::to("/")
 }
@@ -102,7 +103,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/nodes/{node}/rename", get(membership::show_rename).post(membership::rename))
         .route("/nodes/{node}/accept", post(membership::accept).get(redirect_home))
         .route("/nodes/{node}/audit", get(audit::show).post(audit::revert))
-        .route("/nodes/{node}/deeds", get(audit::show).post(audit::revert)) // Released alias.
+        .route("/nodes/{node}/deeds", get(audit::show).post(audit::revert)) // Old URL, kept for compatibility.
         .route("/nodes/{node}/confirm", post(membership::confirm).get(redirect_home))
         .route(own_links::PATH, get(own_links::show).post(own_links::change))
         .route("/rename", get(membership::show_rename_cluster).post(membership::rename_cluster))
@@ -117,7 +118,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/approve/{*path}", post(approval::approve).get(redirect_home))
         .route("/history/{*path}", get(history::show))
         .route("/apply-status/{*path}", get(apply_status::show).post(apply_status::test))
-        .route("/effects/{*path}", get(apply_status::show).post(apply_status::test)) // Released alias.
+        .route("/effects/{*path}", get(apply_status::show).post(apply_status::test)) // Old URL, kept for compatibility.
         .route("/reveal/{*path}", post(reveal::reveal).get(redirect_home))
         .route(import::PATH, get(import::show).post(import::apply))
         .route(rollback::PATH, get(rollback::show).post(rollback::roll_back))
@@ -150,7 +151,7 @@ pub fn pages(agent: Agent) -> Router {
         .route("/account", get(account::show).post(account::change))
         .route(totp::PATH, get(totp::show).post(totp::change))
         .route("/impersonate", post(permissions::impersonate).get(redirect_home))
-        .route("/eyes", post(permissions::impersonate).get(redirect_home)) // Released alias.
+        .route("/eyes", post(permissions::impersonate).get(redirect_home)) // Old URL, kept for compatibility.
         .route("/api", get(operations::show))
         .route_layer(from_fn(require_sign_in));
     Router::new()
@@ -158,7 +159,7 @@ pub fn pages(agent: Agent) -> Router {
         .route("/guide", get(guide::contents))
         .route("/guide/{topic}", get(guide::topic))
         .route("/preferences", post(preferences::save))
-        .route("/look", post(preferences::save)) // Released alias.
+        .route("/look", post(preferences::save)) // Old URL, kept for compatibility.
         .route("/sign-in", get(sign_in::show).post(sign_in::sign_in))
         .route("/sign-out", post(sign_in::sign_out))
         .merge(of_the_signed_in)

@@ -144,7 +144,8 @@ pub(super) async fn remove(view: View, Form(fields): Form<RemovalFields>) -> Res
         if let Err(error) =
             view.call(RemoveMember { node: node.clone(), force, confirm: false }).await
         {
-            // The earlier nodes are already removed, so show the form for the rest.
+            // The nodes before this one were removed successfully, so show the form again for the
+            // remaining nodes only.
             return remove_page(&view, &nodes[done..], Some(&error));
         }
     }
@@ -158,7 +159,8 @@ fn render_error(view: &View, error: &ApiError) -> Markup {
         ErrorCode::BadRequest if error.message == words.mistyped => {
             validation_notice(words.mistyped)
         }
-        // The API's hint names a CLI flag, but this page has a checkbox.
+        // Replace the API's hint, which names the CLI's `--force` flag, with a pointer to this
+        // page's checkbox.
         ErrorCode::NeedsForce => html! {
             (error_notice(&ApiError { hint: None, ..error.clone() }))
             p { (words.tick_below) }

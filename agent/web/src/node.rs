@@ -1,4 +1,4 @@
-//! The page of one member: its status, how recent that is, and its events.
+//! The page of one cluster member: its status, the age of that information, and its events.
 
 use axum::extract::Path;
 use axum::response::Response;

@@ -14,14 +14,15 @@ use super::identicon::node_link;
 use super::page::{to_sentence, with_inline_code};
 use super::view::View;
 
-/// The filter keys that are supported in addition to those of a node selector.
+/// Filter keys that this page handles itself. All other terms are passed to the API's node
+/// selector.
 const KEYS: [&str; 1] = ["path"];
 
 /// The query parameters of the list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeListQuery {
-    /// The filter.
+    /// The filter expression from the search box.
     q: String,
     /// Set to include members that left or were removed.
     former: Option<String>,
@@ -130,7 +131,7 @@ fn table(view: &View, members: &[&Member]) -> Markup {
 
 fn row(view: &View, member: &Member, picks: bool) -> Markup {
     let words = &view.messages().nodes;
-    // The load of a node that is not online is stale.
+    // Hide the load of a node that is not online, because the value is outdated.
     let is_alive = member.state == MemberState::Alive;
     let load = member.load.filter(|_| is_alive);
     html! {

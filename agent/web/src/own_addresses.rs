@@ -17,8 +17,8 @@ pub(super) struct OwnAddresses {
 }
 
 impl OwnAddresses {
-    /// Adds a checked or typed address. Accepts one more than the limit, so that validation rejects
-    /// the list.
+    /// Adds an address that the user checked or typed. Stores up to one more than the allowed
+    /// number, so that later validation reports the excess instead of silently dropping it.
     pub(super) fn choose(&mut self, address: String) {
         if self.chosen.len() <= ADDRESSES_MAX && !self.chosen.contains(&address) {
             self.chosen.push(address);
@@ -37,8 +37,9 @@ impl OwnAddresses {
         self.chosen.is_empty() && !self.shown.is_empty()
     }
 
-    /// Returns the request that sets the chosen links, or `None` if they are already set and not on
-    /// trial. Existing links keep their priority and name.
+    /// Returns the request that sets this node's links to the chosen addresses. Returns `None` if
+    /// the node already has those links permanently (not as an unconfirmed trial). Existing links
+    /// keep their priority and name.
     pub(super) fn to_request(&self, known: &[OwnLink], are_tried: bool) -> Option<SetLinks> {
         let is_same = !are_tried && self.chosen.iter().eq(known.iter().map(|link| &link.address));
         let to_spec = |address: &String| {

@@ -1,5 +1,5 @@
-//! The page that sets this node's addresses. It offers a trial first, because a wrong address can
-//! disconnect the node.
+//! The page that sets this node's addresses. By default a change is a trial that is rolled back
+//! unless confirmed, because a wrong address can disconnect the node.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -23,7 +23,7 @@ pub(super) const PATH: &str = "/links";
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct LinksForm {
-    /// One link per line.
+    /// The node's addresses, one per line.
     links: String,
     /// The button that was pressed.
     what: LinksAction,
@@ -92,7 +92,8 @@ async fn page(view: &View, refused: Option<(&str, &ApiError)>) -> Response {
     };
     let words = &view.messages().nodes;
     let title = (words.links_of)(&view.agent.names().0);
-    // The buttons outside the form submit no text.
+    // Show the rejected input again, unless it is empty: the button that keeps a trial is in a
+    // separate form and submits no addresses.
     let typed = refused.map(|(typed, _)| typed).filter(|typed| !typed.is_empty());
     let typed = typed.map_or_else(|| format_links(&links), str::to_owned);
     let content = html! {

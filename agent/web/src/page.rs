@@ -21,9 +21,9 @@ const BANNER_NODES_MAX: usize = 8;
 /// The width of a page without a sidebar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Width {
-    /// For tables and panels side by side.
+    /// A wide page, for tables and panels side by side.
     Wide,
-    /// For one form.
+    /// A narrow page, for a single form.
     Narrow,
 }
 
@@ -43,8 +43,8 @@ impl View {
         self.document(title, width.class(), &body)
     }
 
-    /// Returns whether the page updates live. Responses to forms do not, because they may contain a
-    /// secret that is shown only once. Neither do pages without cluster state.
+    /// Returns whether the page updates live. A response to a form does not, because it can contain
+    /// a secret that is shown only once. Pages without cluster state do not either.
     fn is_live(&self) -> bool {
         let is_still =
             ["/guide", "/api", "/account"].iter().any(|still| self.here.starts_with(still));
@@ -118,8 +118,8 @@ impl View {
         }
     }
 
-    /// Renders the banners for impersonation and for nodes in maintenance, and the script's
-    /// templates for a lost connection or session.
+    /// Renders the banners for impersonation and for nodes in maintenance. Also renders hidden
+    /// templates that the script shows when the connection or the session is lost.
     pub(super) fn banners(&self) -> Markup {
         let (node, words) = (self.agent.names().0, &self.messages().shell);
         let others = self.current_members().filter(|member| !member.is_self);
@@ -206,8 +206,8 @@ impl View {
                         a href="/api" { (words.programs) }
                     }
                     a href="/guide" { (words.guide) }
-                    // Changing a preference reloads the page, which would lose the response to a
-                    // form, such as a secret that is shown only once.
+                    // Hide the preferences in a response to a form. Changing one reloads the page,
+                    // which would lose content such as a secret that is shown only once.
                     @if !self.is_form_response {
                     form method="post" action="/preferences" {
                         input type="hidden" name="to" value=(self.here);
@@ -245,8 +245,8 @@ impl View {
         with_error_status(Some(error), self.page(words.not_shown, Width::Narrow, &content))
     }
 
-    /// Renders why the user lacks a privilege, in place of a form. Returns `None` if the user has
-    /// it.
+    /// Renders a notice that explains why the user lacks a privilege, to be shown instead of a
+    /// form. Returns `None` if the user has the privilege.
     pub(super) fn denied_notice(&self, right: Right<'_>) -> Option<Markup> {
         let reason = self.denial_reason(right)?;
         Some(html! {

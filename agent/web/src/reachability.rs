@@ -42,9 +42,9 @@ enum ReachabilityCell {
     Direct(Option<f64>),
     /// Relayed through the named node.
     Via(String),
-    /// Not connected, but alive according to gossip.
+    /// The two nodes have no connection to measure, but the target is alive according to gossip.
     Unmeasured,
-    /// Unreachable.
+    /// The source node cannot reach the target node.
     Unreachable,
     /// The source node could not be queried.
     Unknown,
@@ -90,8 +90,8 @@ pub(super) async fn show(view: View, Query(query): Query<ReachabilityQuery>) -> 
     let asked =
         view.call(ListReach { after: query.after.clone(), limit, measure: query.measure }).await;
     if query.measure && asked.is_ok() {
-        // The connections are now established. Redirect, because an open page reloads its URL
-        // periodically and would measure each time.
+        // Redirect to the URL without `measure` now that the connections exist. An open page
+        // reloads its URL periodically, and would otherwise measure every time.
         let page = format!("{}?after={}", Tab::Reachability.path(), url_encoded(&after, false));
         return Redirect::to(&page).into_response();
     }

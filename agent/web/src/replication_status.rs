@@ -12,7 +12,7 @@ enum MemberSyncState {
     InSync,
     /// Online and still syncing.
     Syncing,
-    /// Offline.
+    /// The member is offline and cannot sync.
     Offline,
 }
 
@@ -40,11 +40,13 @@ impl View {
         self.current_members().find(|member| member.is_self)?.digest.as_deref()
     }
 
-    /// Renders one tick per member, then lists the members that are not in sync, with the reason.
+    /// Renders the replication status: a strip with one mark per member, then a list of the members
+    /// that are not in sync, with the reason.
     pub(super) fn replication_status(&self) -> Markup {
         let (words, own) = (&self.messages().state, self.own_digest());
         if own.is_none() {
-            // A user who may not view this node does not see its replication status either.
+            // Render nothing if this node's settings digest is unavailable, which means that the
+            // user is not allowed to view this node.
             return Markup::default();
         }
         let (count, all) = self.sync_counts();

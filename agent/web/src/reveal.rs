@@ -12,7 +12,8 @@ use super::value::format_value;
 use super::view::View;
 
 pub(super) async fn reveal(view: View, Path(path): Path<String>) -> Response {
-    // The event would be attributed to the impersonated user.
+    // Refuse during impersonation, because the audit event would be attributed to the impersonated
+    // user.
     if view.impersonator.is_some() {
         return view.error_page(&super::impersonate::read_only_error());
     }

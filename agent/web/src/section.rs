@@ -15,14 +15,16 @@ use super::view::View;
 /// The form input that stands for the empty string.
 const EMPTY: &str = "\"\"";
 
-/// Maximum number of characters shown of the last valid state.
+/// Maximum number of characters shown of the last valid state of a document that violates its
+/// schema.
 const IN_FORCE_CHARS_MAX: usize = 4_000;
 
 /// The fields that a document form offers.
 pub(super) struct FormSchema {
     section: &'static Section,
     rules: Vec<&'static Rule>,
-    /// Whether the type must be chosen first.
+    /// Whether the document's `type` field is still unset. The other fields depend on it, so it
+    /// must be chosen first.
     pub(super) lacks_type: bool,
 }
 

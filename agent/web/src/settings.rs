@@ -36,7 +36,7 @@ const SEARCHED_CHARS_MAX: usize = 4000;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct SettingsListQuery {
-    /// The filter.
+    /// The filter expression from the search box.
     q: String,
     /// The section: the part of a path before the first `/`.
     section: String,
@@ -172,7 +172,8 @@ async fn exposed_secrets_notice(view: &View) -> Markup {
     }
 }
 
-/// Returns the command that rotates a generated key.
+/// Returns a hint with the command that replaces an exposed key of an ACME account or of the
+/// internal CA. Returns `None` for other secrets.
 fn rotation_hint(view: &View, path: &str, field: &str) -> Option<String> {
     let words = &view.messages().certs;
     match path.strip_prefix(ACCOUNTS) {

@@ -33,7 +33,8 @@ impl SignInRedirect {
     /// Returns the target if it is a path on this node, otherwise `/`, to prevent an open redirect.
     pub(super) fn path(&self) -> &str {
         let to = self.to.as_deref().unwrap_or("/");
-        // Browsers strip tabs and line breaks, and treat a backslash as a slash.
+        // Reject whitespace and backslashes too. Browsers strip tabs and line breaks and treat a
+        // backslash as a slash, so these could disguise a `//host` URL.
         let is_here = to.len() <= TO_BYTES_MAX
             && to.starts_with('/')
             && !to.starts_with("//")
@@ -57,7 +58,8 @@ pub(super) struct SignInForm {
 pub(super) async fn show(view: View, Query(redirect): Query<SignInRedirect>) -> Response {
     match &view.asking.who {
         Ok(_) if redirect.to.is_some() => Redirect::to(redirect.path()).into_response(),
-        // A signed-in user may open a sign-in link to switch to another user.
+        // Show the form even to a signed-in user, who might have opened a sign-in link to switch to
+        // another user.
         Ok(_) | Err(UnauthenticatedReason::Silent) => form(&view, &redirect, "", None),
         Err(UnauthenticatedReason::Refused(why)) => form(&view, &redirect, "", Some(why)),
     }
@@ -65,7 +67,8 @@ pub(super) async fn show(view: View, Query(redirect): Query<SignInRedirect>) -> 
 
 pub(super) async fn sign_in(view: View, Form(sent): Form<SignInForm>) -> Response {
     let redirect = SignInRedirect { to: sent.to };
-    // A process on the Unix socket is already authenticated, and has no browser to store a ticket.
+    // A request over the Unix socket is already authenticated, and has no browser to store a
+    // session cookie.
     let Some(from) = &view.asking.from else {
         return Redirect::to(redirect.path()).into_response();
     };
@@ -73,7 +76,8 @@ pub(super) async fn sign_in(view: View, Form(sent): Form<SignInForm>) -> Respons
     let typed = sent.name.clone().unwrap_or_default();
     let signed_in = match (given(sent.link), given(sent.name), given(sent.password)) {
         (Some(link), _, _) => {
-            // People paste the whole link.
+            // Accept the whole sign-in link as well as the bare secret, which is the part after
+            // `#`.
             let secret = link.rsplit('#').next().unwrap_or_default();
             view.agent.sign_in().by_link(secret, from)
         }
@@ -145,7 +149,8 @@ fn form(
                 }
             }
             @match why_not {
-                // Not an error: the node has left or joined a cluster.
+                // Show this as information rather than an error: the session ended because the node
+                // left or joined a cluster.
                 Some(SignInError::Ticket(TicketError::Elsewhere)) => {
                     div.notice { i.g.info aria-hidden="true" {} div { p { (words.elsewhere) } } }
                 }

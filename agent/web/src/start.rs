@@ -21,7 +21,7 @@ pub(super) struct StartPageInput<'t> {
     pub(super) name: &'t str,
     pub(super) private: bool,
     pub(super) token: &'t str,
-    /// Why the Join Information cannot be parsed, in the user's language.
+    /// Why the pasted invitation string cannot be parsed, in the user's language.
     pub(super) mistake: Option<&'t str>,
 }
 
@@ -32,7 +32,8 @@ pub(super) async fn show(
     error: Option<&ApiError>,
 ) -> Response {
     if let (Some(error), (_, Some(_))) = (error, view.agent.names()) {
-        // The node has joined a cluster in the meantime.
+        // The node has joined a cluster since the form was shown, so show only the error instead of
+        // the start page.
         return view.error_page(error);
     }
     let status = match view.call(GetStatus {}).await {
@@ -55,7 +56,8 @@ pub(super) async fn show(
                 section.panel {
                     header { h2 { (view.messages().summary.needs_you) } }
                     ul.todo { (notice_items(&status.notices)) }
-                    // The node's key was permanently removed, or belongs to another host.
+                    // Offer an identity reset if the node's key was permanently removed from its
+                    // cluster, or is in use by another host.
                     @if matches!(&*status.node.state, "removed" | "refused") {
                         div.foot {
                             a.btn href=(identity::PATH) { (words.new_identity) }

@@ -1,5 +1,5 @@
-//! Renders member and guest states as an icon, a label and a colour, and the status strip with one
-//! tick per member.
+//! Renders member and guest states as an icon, a label and a colour. Also renders the status strip,
+//! a row with one coloured mark per member.
 
 use maud::{Markup, html};
 use peerage_api::guests::{Guest, State};
@@ -54,7 +54,8 @@ impl View {
         }
     }
 
-    /// Renders the status strip: one tick per member, in tree order.
+    /// Renders a row with one mark per member, coloured by its state, in the order of the sidebar
+    /// tree.
     pub(super) fn status_strip(&self) -> Markup {
         let alive =
             self.current_members().filter(|member| member.state == MemberState::Alive).count();

@@ -25,11 +25,12 @@ pub(super) async fn show(view: View) -> Response {
     if view.agent.names().1.is_none() {
         return super::start::show(&view, StartPageInput::default(), None).await;
     }
-    // A user who may not view this node still sees the members that they may view.
+    // Report an error only if the user can see no member at all. Being unable to view this node
+    // itself does not prevent the summary.
     if view.members().is_empty()
         && let Err(error) = view.call(ListMembers {}).await
     {
-        // A user who may view no nodes is sent to the first tab available to them.
+        // Redirect a user who is not allowed to view any node to the first tab that they can use.
         return match view.tabs().next() {
             Some(tab) => Redirect::to(tab.path()).into_response(),
             None => view.error_page(&error),
@@ -60,7 +61,8 @@ pub(super) async fn show(view: View) -> Response {
 /// conflicts.
 fn health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Markup {
     let words = &view.messages().summary;
-    // The inbox lists each certificate once, so drop the per-node notices about certificates.
+    // If this panel already lists certificates that need attention, drop the nodes' notices about
+    // certificates, which would repeat them.
     let is_unlisted = |kind: &str| certs.count == 0 || kind != NoticeKind::Certificates.as_str();
     let mut local_notices = status.map(|status| status.notices.clone()).unwrap_or_default();
     local_notices.retain(|notice| notice.kind.as_deref().is_none_or(is_unlisted));
@@ -69,7 +71,8 @@ fn health_panel(view: &View, status: Option<&Status>, certs: &CertAlerts) -> Mar
         .current_members()
         .filter(|m| m.state != MemberState::Alive && m.maintenance.is_none())
         .collect();
-    // A user who may not read this node's status still sees the notices that it gossips.
+    // If the user cannot read this node's status, take its notices from the member list, as for the
+    // other nodes.
     let reported = view.current_members().filter(|member| !member.is_self || status.is_none());
     let reported = reported.flat_map(|m| m.notices.iter().map(move |reported| (m, reported)));
     let reported: Vec<_> = reported.filter(|(_, reported)| is_unlisted(&reported.kind)).collect();

@@ -1,18 +1,19 @@
-//! Extracts Join Information from pasted text, which may be wrapped over several lines or include
-//! the surrounding command.
+//! Extracts a join token (Join Information) from pasted text, which can be wrapped over several
+//! lines or include the surrounding command.
 
 use peerage_cluster::invitation::{JoinInformation, Secret, TokenError};
 
 use super::i18n::MessageCatalog;
 
-/// The prefix of Join Information in all versions. A version number and `-` follow.
+/// The prefix of a join token in all versions. A version number and `-` follow.
 const PREFIX: &str = "peerage";
 
-/// Maximum number of candidate positions tried. A host name in a shell prompt can look like the
-/// prefix.
+/// Maximum number of positions in the pasted text at which a token is looked for. There can be
+/// several, because a host name in a shell prompt can look like the token prefix.
 const STARTS_MAX: usize = 8;
 
-/// Maximum number of pieces that a token may be split into. `CHARS_MAX` limits its length.
+/// Maximum number of pieces, such as wrapped lines, that are joined into one token. [`CHARS_MAX`]
+/// limits the token's length.
 const PIECES_MAX: usize = 256;
 const CHARS_MAX: usize = 8 * 1024;
 

@@ -48,7 +48,8 @@ pub(super) async fn change(view: View, Form(typed): Form<TotpForm>) -> Response 
     match (view.call(request).await, key) {
         (Ok(_), None) => Redirect::to("/account").into_response(),
         (Ok(set), Some(_)) => recovery_codes_page(&view, &set),
-        // Show the same key again, since the app already has it.
+        // Enabling TOTP failed. Show the same key again, because the user has already added it to
+        // the authenticator app.
         (Err(error), Some(key)) => enroll_page(&view, &key, &url, Some(&error)),
         (Err(error), None) => view.error_page(&error),
     }
@@ -74,7 +75,7 @@ fn current_password_field(view: &View) -> Markup {
 
 fn enroll_page(view: &View, key: &str, url: &str, error: Option<&ApiError>) -> Response {
     let words = &view.messages().account;
-    // Group the key for users who type it instead of scanning it.
+    // Split the key into groups of four characters, for users who type it instead of scanning it.
     let groups: Vec<String> =
         key.as_bytes().chunks(4).map(|part| String::from_utf8_lossy(part).into_owned()).collect();
     let content = html! {

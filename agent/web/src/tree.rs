@@ -11,15 +11,15 @@ use super::identicon::sprite_icon;
 use super::state::{class, glyph, guest_class, page_of_guest};
 use super::view::View;
 
-/// Number of members above which runs of healthy members are collapsed and only the current node
-/// lists its guests.
+/// Cluster size above which the sidebar tree is compacted: adjacent healthy members are collapsed
+/// into one entry, and only the current node lists its guests.
 const COLLAPSE_THRESHOLD: usize = 24;
 
-/// Minimum length of a run that is collapsed.
+/// Minimum number of adjacent healthy members that are collapsed into one entry.
 const RUN_MIN: usize = 4;
 
-/// Maximum total number of guests for which all nodes are expanded, and maximum number listed per
-/// node.
+/// Maximum total number of guests up to which every node in the tree lists its guests.
+/// [`GUESTS_MAX`] limits the guests listed per node.
 const OPEN_MAX: usize = 100;
 const GUESTS_MAX: usize = 30;
 
@@ -27,7 +27,7 @@ const GUESTS_MAX: usize = 30;
 enum SidebarEntry<'m> {
     /// One member.
     Leaf(&'m Member),
-    /// A run of adjacent healthy members.
+    /// Adjacent healthy members, collapsed into one entry.
     Run(&'m [&'m Member]),
 }
 

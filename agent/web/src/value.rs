@@ -5,14 +5,15 @@ use peerage_api::values;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
-/// The placeholder for a secret.
+/// The placeholder that is displayed in place of a secret value.
 pub(super) const HIDDEN: &str = "••••••";
 
 /// Formats a value so that it parses back unchanged: a string without quotes if that is
 /// unambiguous, otherwise JSON.
 pub(super) fn format_value(value: &Value) -> String {
     let reads_back = |text: &str| {
-        // A browser sends every line break as CR LF.
+        // Browsers submit every line break as CR LF, so an unquoted string that contains CR would
+        // not survive a form submission.
         let is_plain = !text.is_empty() && !text.contains('\r');
         is_plain && values::parse_cli_value(text).is_ok_and(|read| read.as_str() == Some(text))
     };

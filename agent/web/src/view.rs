@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 use super::i18n::{Language, MessageCatalog};
 use super::impersonate;
 
-/// The cookies that store the user's preferences.
+/// The names of the cookies that store the user's language and theme.
 pub(super) const LANGUAGE: &str = "language";
 pub(super) const THEME: &str = "theme";
 
@@ -49,18 +49,19 @@ impl Theme {
 pub(super) struct View {
     pub(super) agent: Agent,
     pub(super) asking: RequestContext,
-    /// The signed-in user, while they impersonate another one.
+    /// The user who actually signed in. Set only while that user is impersonating another user.
     pub(super) impersonator: Option<Arc<Caller>>,
     pub(super) language: Language,
-    /// `None` follows the system setting.
+    /// The theme that the user chose, or `None` to follow the browser's light or dark setting.
     pub(super) theme: Option<Theme>,
     /// The path and the query of the page.
     pub(super) here: String,
     /// Whether the page is the response to a form submission.
     pub(super) is_form_response: bool,
-    /// The revision of the displayed state, read before rendering.
+    /// The revision of the agent's state, read before the page is rendered.
     pub(super) revision: String,
-    /// The guests for the sidebar tree. A page that has already loaded all guests stores them here.
+    /// The nodes and guests to show in the sidebar tree. A page that has already loaded all guests
+    /// caches them here.
     pub(super) branches: OnceLock<Vec<Branch>>,
     members: OnceLock<Vec<Member>>,
     status: OnceCell<Option<Status>>,
@@ -159,7 +160,7 @@ impl View {
         (!decision.allows()).then(|| decision.reason(&policy))
     }
 
-    /// Returns the members that the user may see, in tree order: by name, with former members last.
+    /// Returns the cluster members that the user may see, sorted by name, with former members last.
     pub(super) fn members(&self) -> &[Member] {
         self.members.get_or_init(|| {
             let caller = self.asking.who.as_ref().ok();

@@ -28,7 +28,7 @@ pub struct ApplyDocuments {
     pub dry_run: bool,
     /// How many nodes must have the commit before the response is sent.
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes to store the commit; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 
@@ -70,7 +70,7 @@ pub struct PlannedChange {
     /// Whether the whole document would be removed.
     #[serde(default)]
     pub removed: bool,
-    /// The current values of these fields.
+    /// The current values of the fields that would be set or removed.
     #[serde(default)]
     pub was: Fields,
 }

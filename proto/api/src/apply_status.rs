@@ -42,8 +42,8 @@ pub struct NodeApplyStatus {
     pub id: String,
     /// Whether the node responded. If not, the remaining fields are unknown.
     pub answered: bool,
-    /// The stamp of the document's latest change on the node, which may be a removal; `None` if the
-    /// node knows of none.
+    /// The stamp (version identifier) of the document's latest change on the node, including a
+    /// removal; `None` if the node knows of no change.
     pub stamp: Option<String>,
     /// The consumers of the document on the node; empty if there are none.
     pub uses: Vec<Use>,
@@ -55,18 +55,18 @@ impl Item for NodeApplyStatus {
     }
 }
 
-/// One consumer that passes a document on to programs on a node.
+/// A feature that applies a document on a node, such as a template, a hook or a storage mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Use {
-    /// The consumer: `mirror`, the path of a hook, template, storage or target, or a value from a
-    /// newer version.
+    /// What applies the document: `mirror` (the copy of the settings in local files), or the path
+    /// of a hook, template, storage or target. Newer versions can add values.
     pub by: String,
-    /// The output: a file (for the mirror, without its format extension), or the command that is
-    /// notified.
+    /// Where the document is applied: a file (for the mirror, without its format extension), or the
+    /// command that is notified.
     pub at: String,
     /// The stamp of the applied version of the document; `None` if none is applied.
     pub stamp: Option<String>,
-    /// Why the node's current version is not applied.
+    /// The reason why the node has not applied its current version of the document.
     pub why: Option<String>,
 }
 
@@ -88,8 +88,8 @@ pub struct TestTarget {
 }
 
 impl TestTarget {
-    /// Timeout for sending to a target. It is shorter than the failover to the next notification
-    /// sender.
+    /// Timeout for sending to a notification or metrics target. It is shorter than the delay after
+    /// which another node takes over sending notifications.
     pub const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Returns whether a document with this path and type is a target.
@@ -120,6 +120,6 @@ impl Operation for TestTarget {
 pub struct Tested {
     /// The target.
     pub path: String,
-    /// The name of the node that sent it.
+    /// The name of the node that sent the test.
     pub node: String,
 }

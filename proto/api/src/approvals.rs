@@ -59,7 +59,7 @@ pub struct ApproveDestination {
     pub if_match: Option<String>,
     /// How many nodes must have the approval before the response is sent.
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes to store the approval; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 

@@ -18,7 +18,7 @@ use super::{
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "ListDeeds")]
 pub struct ListAuditEntries {
-    /// The node's name, id or id prefix. It may be a removed node.
+    /// The node's name, id or id prefix. Removed nodes are accepted too.
     pub node: String,
     /// The start of the time range.
     pub since: Since,
@@ -67,7 +67,7 @@ pub struct AuditEntry {
     pub actor: String,
     /// The changed document; empty if this is not a settings change.
     pub path: String,
-    /// The change's stamp.
+    /// The change's stamp, which identifies it in the history.
     pub stamp: String,
     /// What was written to the document.
     pub change: WrittenChange,
@@ -99,11 +99,11 @@ impl Item for AuditEntry {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RevertDeeds")]
 pub struct RevertNodeChanges {
-    /// The node's name, id or id prefix. It may be a removed node.
+    /// The node's name, id or id prefix. Removed nodes are accepted too.
     pub node: String,
     /// The start of the time range.
     pub since: Since,
-    /// Only the settings at or below this path, and no invitations.
+    /// Reverts only the settings at or below this path, and revokes no invitations.
     #[serde(default)]
     #[schemars(example = "storage/nas1")]
     pub path: Option<String>,
@@ -113,7 +113,7 @@ pub struct RevertNodeChanges {
     /// How many nodes must have the revert before the response is sent.
     #[serde(default)]
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes to store the revert; `None` is ten seconds.
     #[serde(default)]
     pub timeout: Option<Span>,
 }
@@ -149,7 +149,7 @@ pub struct NodeRevertOutcome {
     pub node: Named,
     /// The documents that are changed.
     pub documents: Vec<RevertedDocument>,
-    /// The fields that keep the node's value, because their previous values are no longer stored.
+    /// The fields that could not be reverted, because their previous values are no longer stored.
     pub lost: Vec<LostField>,
     /// The ids of the open invitations that are revoked.
     pub invites: Vec<String>,

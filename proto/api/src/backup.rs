@@ -33,7 +33,8 @@ impl Operation for MakeBackup {
     type Answer = Raw;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup";
-    // The file contains everything, including password hashes.
+    // A backup contains everything, including password hashes, so it requires the privilege to
+    // manage access.
     const VERB: Verb = Verb::modify(Area::Access);
 
     fn resource(&self) -> Resource<'_> {
@@ -110,11 +111,12 @@ impl Operation for Restore {
 pub struct Restored {
     /// The new cluster.
     pub datacenter: Named,
-    /// This node, its first member.
+    /// This node, which is the new cluster's first member.
     pub node: Named,
     /// A summary of the backup.
     pub backup: BackupContents,
-    /// Messages about what else was not restored, besides members, invitations and tokens, and why.
+    /// Messages that explain what was not restored and why. Members, invitations and tokens are
+    /// never restored and are not listed.
     pub left_out: Vec<String>,
     /// The directory on this host in which the backup is kept. The old history can be read there.
     pub history: String,
@@ -129,12 +131,12 @@ pub struct BackupContents {
     pub datacenter_id: String,
     /// The name of the node that created the backup.
     pub node: String,
-    /// The id of that node.
+    /// The id of the node that created the backup.
     pub node_id: String,
     /// When the backup was created, as RFC 3339; `None` for data that a node archived when it left
     /// or was removed.
     pub made: Option<String>,
-    /// Whether it holds the private keys of that node.
+    /// Whether the backup contains the private keys of the node that created it.
     pub identity: bool,
     /// The names of the members.
     pub members: Vec<String>,
@@ -156,7 +158,7 @@ pub struct BackupContents {
     pub changes: u64,
     /// The size of the file, in bytes.
     pub bytes: u64,
-    /// The unreadable part, if this is damaged data that a node archived.
+    /// A description of the unreadable part, if the backup is damaged data that a node archived.
     pub damage: Option<String>,
 }
 

@@ -23,7 +23,7 @@ pub struct ConfirmTrial {
     pub if_match: Option<String>,
     /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes that `wait` requires; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 

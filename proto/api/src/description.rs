@@ -20,7 +20,7 @@ const SCHEMAS: &str = "/components/schemas";
 /// All operations, with the schemas that their responses refer to.
 #[derive(Debug)]
 pub struct Descriptions {
-    /// The operations, in the order of their table.
+    /// The operations, in the order in which the `operations!` macro lists them.
     pub operations: Vec<Description>,
     /// The schemas of the response types, by name.
     pub schemas: Map<String, Value>,
@@ -35,7 +35,7 @@ pub struct Description {
     pub method: Method,
     /// The absolute path, with `{field}` for each path parameter.
     pub path: String,
-    /// The verb that the caller must have.
+    /// The privilege that the caller must have, such as `settings.modify`.
     pub verb: Verb,
     /// A one-sentence summary.
     pub summary: String,
@@ -47,10 +47,10 @@ pub struct Description {
     pub kind: Kind,
     /// The schema of the response; for a stream, of one item.
     pub output: Value,
-    /// Whether the response may be HTTP 202, meaning that the change has not yet reached the other
-    /// nodes.
+    /// Whether the operation can return HTTP 202, which means that the change has not yet reached
+    /// the other nodes.
     pub may_be_on_its_way: bool,
-    /// Whether the response has a stamp (HTTP header `ETag`).
+    /// Whether the response has an `ETag` header.
     pub has_stamp: bool,
 }
 
@@ -84,7 +84,8 @@ impl Descriptions {
             ($($operation:ty),*) => { $(described.push(Description::of::<$operation>(&mut schemas));)* };
         }
         operations!(each);
-        // Any operation may return an error, and any stream may report a gap.
+        // Errors and stream gaps are not part of any operation's output type, so their schemas are
+        // added explicitly.
         schemas.subschema_for::<ApiError>();
         schemas.subschema_for::<Gap>();
         let mut schemas = schemas.take_definitions(true);
@@ -183,7 +184,7 @@ fn strip_null(schema: &mut Map<String, Value>) {
             schema.insert("type".into(), only);
         }
     }
-    // An optional type that has a schema of its own.
+    // An optional field of a named type is `anyOf: [type, null]`. Keep only the type.
     if let Some(Value::Array(either)) = schema.remove("anyOf") {
         let some = either.into_iter().find(|either| either["type"] != "null");
         schema.extend(some.and_then(|some| some.as_object().cloned()).into_iter().flatten());

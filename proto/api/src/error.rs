@@ -11,7 +11,7 @@ pub struct ApiError {
     pub code: ErrorCode,
     /// What happened, in one sentence.
     pub message: String,
-    /// What to do about it, if anything can be done.
+    /// What to do about the error, if anything can be done.
     pub hint: Option<String>,
 }
 
@@ -43,8 +43,8 @@ pub enum ErrorCode {
     NotFound,
     /// The path exists, but not with this method.
     MethodNotAllowed,
-    /// The current state does not allow it: for example a name is taken, an invitation has expired,
-    /// or the node is standalone.
+    /// The current state does not allow the operation: for example a name is taken, an invitation
+    /// has expired, or the node is standalone.
     Refused,
     /// The request needs `force` or `agree`. The message says what would be lost, or what must be
     /// agreed to.
@@ -147,7 +147,7 @@ pub enum Exit {
     NotFound = 3,
     /// The caller lacks the privilege, or the request is not allowed.
     Refused = 4,
-    /// No agent responds on the socket, or the node that the request was forwarded to does not.
+    /// The local agent, or the node that the request was forwarded to, does not respond.
     Unreachable = 5,
     /// The write is committed on this node, but did not reach the nodes required by `--wait` in
     /// time.

@@ -24,7 +24,7 @@ pub const HEARTBEAT: Duration = Duration::from_secs(5);
 /// A stream entry: an item, or a gap in place of missed items.
 #[derive(Debug, Clone, PartialEq)]
 pub enum StreamEntry<T> {
-    /// An item, serialized as itself.
+    /// An item, serialized without a wrapper.
     Item(T),
     /// A gap, serialized as `{"gap": {...}}`. No item has a field of that name.
     Gap(Gap),
@@ -60,14 +60,14 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for StreamEntry<T> {
 /// A gap in a stream: items that the reader has missed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gap {
-    /// The number of missed items, across all documents or kinds; `None` if unknown because the
-    /// agent that counted them has exited.
+    /// The number of missed items, including those that the stream's filter would have dropped;
+    /// `None` if unknown because the agent has restarted.
     pub missed: Option<u64>,
     /// The cursor after which items are missing.
     pub from: String,
     /// The cursor after which the stream resumes.
     pub to: String,
-    /// Why they are missing, in one sentence.
+    /// Why the items are missing, in one sentence.
     pub message: String,
 }
 
@@ -108,7 +108,7 @@ pub struct FollowEvents {
     pub limit: Option<NonZeroU32>,
 }
 
-/// Follows new events by default.
+/// By default the stream stays open and sends new events.
 impl Default for FollowEvents {
     fn default() -> Self {
         Self { follow: true, last_event_id: None, lasts: None, limit: None }
@@ -208,19 +208,19 @@ pub struct WatchedChange {
     pub id: String,
     /// The document.
     pub path: String,
-    /// The stamp of the change.
+    /// The change's stamp: a timestamp that also serves as its id.
     pub stamp: String,
-    /// The name of the node where it was written.
+    /// The name of the node where the change was written.
     pub writer: String,
-    /// Who requested the change on that node.
+    /// The user or program that requested the change.
     pub actor: String,
-    /// The fields that it set.
+    /// The fields that the change set.
     #[serde(default)]
     pub set: Fields,
-    /// The fields that it removed.
+    /// The fields that the change removed.
     #[serde(default)]
     pub unset: Vec<String>,
-    /// Whether it removed the whole document.
+    /// Whether the change removed the whole document.
     pub removed: bool,
     /// The document after the change; `None` if it no longer exists.
     pub fields: Option<Fields>,

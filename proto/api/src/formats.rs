@@ -36,7 +36,8 @@ impl DocumentFileFormat {
     pub fn read(self, text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
         // JSON strings cannot span lines, so string content is never mistaken for a comment line.
         let content = text::without_comments(text);
-        // A failed command may produce empty input, with which `--prune` would remove everything.
+        // Empty input is rejected because it may be the output of a failed command, and `--prune`
+        // would then remove every document.
         if content.trim().is_empty() {
             let empty = parse_error(name, &"there is nothing in it");
             return Err(empty.hint("[] says that there are no documents"));
@@ -63,7 +64,8 @@ impl DocumentFileFormat {
 pub fn parse_detecting_format(text: &str, name: &str) -> Result<Vec<Document>, ApiError> {
     let content = text::without_comments(text);
     let mut marks = content.chars().filter(|c| !c.is_whitespace());
-    // A JSON list contains objects, whereas a TOML table header contains a name.
+    // Both JSON and TOML can start with `[`. In JSON it is followed by `{` or `]`, in TOML by a
+    // table name.
     match (marks.next(), marks.next()) {
         (Some('{'), _) | (Some('['), Some('{' | ']')) => DocumentFileFormat::Json.read(text, name),
         (Some('['), _) => DocumentFileFormat::Toml.read(text, name),

@@ -18,7 +18,7 @@ pub use peerage_cluster::invitation::{Progress, progress};
 /// How many nodes an invitation admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Uses {
-    /// At most this many.
+    /// At most this many nodes.
     AtMost(NonZeroU32),
     /// Any number, as long as the invitation is valid.
     Any,
@@ -135,7 +135,7 @@ impl JsonSchema for Uses {
 pub struct CreateInvite {
     /// How long the invitation is valid; `None` is one day.
     pub ttl: Option<Span>,
-    /// How many nodes it admits; the default is one.
+    /// How many nodes the invitation admits; the default is one.
     pub uses: Uses,
     /// A pattern with `*` and `?` that the names of the admitted nodes must match; `None` is any
     /// name.
@@ -174,11 +174,11 @@ pub struct CreatedInvite {
     /// The command to paste on the joining host. It includes the token only if that is single-use.
     /// Otherwise it prompts for the token, because other users can see command arguments.
     pub command: String,
-    /// How many nodes it admits; `None` is unlimited.
+    /// How many nodes the invitation admits; `None` is unlimited.
     #[serde(default)]
     pub uses: Option<u32>,
-    /// Reasons why joining with this token may fail: addresses that did not fit into it, or that it
-    /// works only on this host.
+    /// Reasons why joining with this token could fail, for example that some addresses did not fit
+    /// into the token, or that it works only on this host.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -206,13 +206,15 @@ pub struct Invite {
     pub id: String,
     /// The name of the node that created the invitation.
     pub issuer: String,
-    /// When it was created, as RFC 3339; `None` if this node knows only of its uses.
+    /// When the invitation was created, as RFC 3339; `None` if this node has received only records
+    /// of its use.
     pub created: Option<String>,
-    /// When it expires, as RFC 3339; `None` if this node knows only of its uses.
+    /// When the invitation expires, as RFC 3339; `None` if this node has received only records of
+    /// its use.
     pub expires: Option<String>,
-    /// How many nodes it admits; `None` is unlimited.
+    /// How many nodes the invitation admits; `None` is unlimited.
     pub uses: Option<u32>,
-    /// How many nodes it has admitted.
+    /// How many nodes the invitation has admitted.
     pub used: u32,
     /// The pattern of allowed node names; `None` allows any.
     pub node_name: Option<String>,
@@ -222,7 +224,7 @@ pub struct Invite {
 
 impl Item for Invite {
     fn right(&self) -> Option<Right<'_>> {
-        // A caller that may list the invitations may see each of them.
+        // The privilege to list invitations covers all of them, so no per-item check is needed.
         None
     }
 }
@@ -282,7 +284,7 @@ pub struct Inspection {
     pub seeds: Vec<Seed>,
     /// When the invitation expires, as RFC 3339.
     pub expires: String,
-    /// How many nodes it admits; `None` is unlimited.
+    /// How many nodes the invitation admits; `None` is unlimited.
     pub uses: Option<u32>,
     /// The pattern of allowed node names; `None` allows any.
     pub node_name: Option<String>,

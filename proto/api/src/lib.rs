@@ -78,7 +78,8 @@ pub const LAST_EVENT_ID: &str = "last_event_id";
 /// Timeout for read-only operations, which the agent serves from memory.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for write operations. A faulty disk may block for its own 30-second timeout first.
+/// Timeout for write operations. It is long because a faulty disk can block a write for 30 seconds
+/// before it fails.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Default time that a write waits for replication to other nodes.

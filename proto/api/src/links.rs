@@ -32,11 +32,12 @@ pub struct Links {
     /// The source of this node's links: `set` (`peerage links set`), `config`, `interfaces`,
     /// `listen` (its single listen address), or a value from a newer version.
     pub source: String,
-    /// With `config`: the file, variable or flag that they come from.
+    /// If `source` is `config`: the file, environment variable or flag that defines the links.
     pub layer: Option<String>,
-    /// With `set`: the file, variable or flag whose links are overridden.
+    /// If `source` is `set`: the file, environment variable or flag whose links are overridden.
     pub overruled: Option<String>,
-    /// When the trial of these links ends, as RFC 3339; `None` if they are permanent.
+    /// When these links are reverted unless they are confirmed, as RFC 3339; `None` if they are
+    /// permanent.
     #[serde(default)]
     pub tried_until: Option<String>,
     /// This node's links, most preferred first.
@@ -50,7 +51,7 @@ pub struct Links {
 pub struct OwnLink {
     /// `ADDRESS:PORT` or `NAME:PORT`.
     pub address: String,
-    /// The position in which other nodes try it; 1 is first.
+    /// The position of this address in the order in which other nodes try the links; 1 is first.
     pub rank: u32,
     /// The link's priority; 1 is the highest.
     pub priority: u64,
@@ -73,7 +74,7 @@ pub struct PeerLinks {
     pub state: MemberState,
     /// The address in use; `None` if there is no connection.
     pub address: Option<String>,
-    /// Whether this node dialled the member at this address; `false` if the member dialled from it.
+    /// Whether this node opened the connection; `false` if the member did.
     pub dialled: Option<bool>,
     /// `direct`, the name of the relaying member, or `-`.
     pub path: String,
@@ -129,7 +130,7 @@ impl Operation for SetLinks {
     }
 }
 
-/// Confirms the links on trial, making them permanent.
+/// Confirms links that were set with a trial period, making them permanent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmLinks {}
@@ -204,8 +205,8 @@ pub struct ListReach {
     /// The number of members; `None` is 48, which is also the maximum.
     #[serde(deserialize_with = "count")]
     pub limit: Option<NonZeroU32>,
-    /// Whether members without a connection to each other connect first. Otherwise the path between
-    /// them is `-`.
+    /// Whether to first connect members that have no connection to each other. Otherwise the path
+    /// between them is reported as `-`.
     #[serde(deserialize_with = "flag")]
     pub measure: bool,
 }
@@ -227,7 +228,7 @@ impl Operation for ListReach {
     }
 }
 
-/// One row of the reachability matrix, as reported by that member.
+/// One row of the reachability matrix: how one member reaches each of the others.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Reach {
     /// The member's name.

@@ -86,29 +86,29 @@ pub struct Member {
     pub is_self: bool,
     /// The advertised addresses, most preferred first: `ADDRESS:PORT` or `NAME:PORT`.
     pub addresses: Vec<String>,
-    /// Other addresses at which the admitting member observed and reached it. They are tried last.
-    /// Empty if it responded at one of `addresses`, or was not seen elsewhere.
+    /// Other addresses at which this member was reached when it joined. They are tried last. Empty
+    /// if it responded at one of `addresses`, or was not seen elsewhere.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seen_at: Vec<String>,
-    /// The version of its agent.
+    /// The version of the member's agent.
     pub version: Option<String>,
     /// The round-trip time, in milliseconds.
     pub rtt_ms: Option<f64>,
     /// `direct`, `via NAME` if relayed through another member, `self`, or `-` if there is no
     /// connection.
     pub path: String,
-    /// The address at which it is reached directly.
+    /// The address at which the member is reached directly.
     #[serde(default)]
     pub link: Option<String>,
-    /// How long ago this node last heard from it, in seconds.
+    /// How long ago this node last heard from the member, in seconds.
     pub seen_s: Option<f64>,
-    /// Why it is in this state, and what to do.
+    /// Why the member is in this state, and what to do.
     pub message: Option<String>,
-    /// When it was admitted, as RFC 3339.
+    /// When the member was admitted, as RFC 3339.
     pub joined: Option<String>,
-    /// How many times its agent has started.
+    /// How many times the member's agent has started.
     pub boot: Option<u64>,
-    /// For how long its agent has been running, in seconds.
+    /// For how long the member's agent has been running, in seconds.
     pub uptime_s: Option<u64>,
     /// The one-minute load average.
     pub load: Option<f64>,
@@ -124,40 +124,42 @@ pub struct Member {
     /// The age of the member's metadata (load, memory, clock offset), in seconds.
     #[serde(default)]
     pub vitals_age_s: Option<f64>,
-    /// The address of its web UI.
+    /// The address of the member's web UI.
     #[serde(default)]
     pub web: Option<String>,
-    /// The digest of the settings that it holds.
+    /// The digest of the settings that the member stores.
     pub digest: Option<String>,
-    /// Its self-reported clock offset from the median of its peers, in milliseconds; positive if
-    /// ahead.
+    /// The offset of the member's clock from the median of its peers, in milliseconds; positive if
+    /// ahead. The member reports this itself.
     #[serde(default)]
     pub clock_ahead_ms: Option<i64>,
-    /// For how long only small packets from this node have reached it, in seconds (an MTU black
-    /// hole). `None` if large packets arrive, as far as this node knows.
+    /// For how long large packets from this node to the member have been lost while small ones
+    /// arrive (an MTU black hole), in seconds. `None` if no such loss is known.
     #[serde(default)]
     pub stalled_s: Option<f64>,
     /// The notices that the member reports, most severe first.
     #[serde(default)]
     pub notices: Vec<SharedNotice>,
-    /// Whether it may admit other nodes. A member admitted beyond its invitation's use limit, or by
-    /// such a member, may not until it is accepted.
+    /// Whether the member is allowed to admit other nodes. False if it joined after its
+    /// invitation's use limit was reached, or was admitted by such a member, until an administrator
+    /// accepts it.
     #[serde(default = "default_true")]
     pub accepted: bool,
-    /// Why it may not admit other nodes; `None` if it may.
+    /// Why the member is not allowed to admit other nodes; `None` if it is allowed to.
     #[serde(default)]
     pub unaccepted: Option<String>,
-    /// Who requested its removal (`root on pve-1`), while the removal awaits confirmation by
-    /// another member.
+    /// Who requested the member's removal (`root on pve-1`), while the removal awaits confirmation
+    /// by another member.
     #[serde(default)]
     pub unconfirmed: Option<String>,
-    /// Its tags.
+    /// The member's tags.
     #[serde(default)]
     pub tags: Vec<String>,
-    /// Its maintenance state, if it is in maintenance.
+    /// The member's maintenance state, if it is in maintenance.
     #[serde(default)]
     pub maintenance: Option<Maintenance>,
-    /// The last summary of its guests; `None` if it has no engine or this is unknown.
+    /// The last summary of the member's guests; `None` if it has no VM or container engine, or if
+    /// no summary is known.
     #[serde(default)]
     pub guests: Option<Summary>,
 }
@@ -185,7 +187,7 @@ impl Item for Member {
     }
 }
 
-/// The default for agents of a version that does not send the field.
+/// Returns the default of `accepted`, for responses from older agents that do not send the field.
 fn default_true() -> bool {
     true
 }
@@ -196,7 +198,7 @@ fn default_true() -> bool {
 pub struct RenameMember {
     /// The member to rename.
     pub node: String,
-    /// Its new name.
+    /// The member's new name.
     pub name: String,
 }
 
@@ -222,8 +224,8 @@ pub struct Renamed {
     pub was: String,
 }
 
-/// Accepts a member that was admitted beyond its invitation's use limit, so that it may admit other
-/// nodes. Does nothing if it already may.
+/// Allows a member to admit other nodes although it joined after its invitation's use limit was
+/// reached. Does nothing if the member is already allowed to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AcceptMember {
@@ -243,14 +245,14 @@ impl Operation for AcceptMember {
     }
 }
 
-/// A member that is accepted.
+/// A member that is now allowed to admit other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Accepted {
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// The full id.
     pub id: String,
-    /// Why it was not accepted before; `None` if it already was.
+    /// Why the member was not allowed to admit other nodes before; `None` if it already was.
     pub was: Option<String>,
 }
 
@@ -286,17 +288,17 @@ impl Operation for RemoveMember {
 /// A member that was removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Removed {
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// The full id.
     pub id: String,
-    /// [`MemberState::Removed`].
+    /// The member's new state, which is always [`MemberState::Removed`].
     pub state: MemberState,
     /// The names of the members that acknowledged the removal. They propagate it to the others.
     pub told: Vec<String>,
 }
 
-/// Lists the members with whether their settings are in sync with this node's.
+/// Lists the members, and whether the settings of each are in sync with this node's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListLag {}
@@ -315,20 +317,21 @@ impl Operation for ListLag {
 /// The replication status of a member, relative to this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Lag {
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// The full id.
     pub id: String,
     /// The settings digest that the member last reported.
     pub digest: Option<String>,
-    /// Whether that digest matches this node's.
+    /// Whether the member's settings digest matches this node's.
     pub in_sync: bool,
-    /// The age of that report, in seconds.
+    /// How long ago the member reported its digest, in seconds.
     pub age_s: Option<f64>,
     /// Since when the member has been out of sync, by this node's clock, as RFC 3339.
     #[serde(default)]
     pub since: Option<String>,
-    /// How many of this node's changes the member lacks, if their counts are comparable.
+    /// How many of this node's changes the member lacks; `None` if that cannot be derived from the
+    /// two nodes' change counts.
     #[serde(default)]
     pub behind: Option<u64>,
     /// Why the member is out of sync, if known, and what the operator can do.

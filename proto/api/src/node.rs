@@ -67,10 +67,12 @@ pub struct Status {
 /// A completed step of joining a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinStep {
-    /// `reached` (a seed), `welcome` (the seed accepts this node and can reach it), `settings`
-    /// (received), `admitted`, or a value from a newer version.
+    /// The step: `reached` (a member named in the token responded), `welcome` (that member accepts
+    /// this node and can reach it), `settings` (the settings were received), `admitted`, or a value
+    /// from a newer version.
     pub step: String,
-    /// The seed's address, its name, or the number of changes received.
+    /// Depending on the step: the address or name of the contacted member, or the number of changes
+    /// received.
     pub detail: String,
     /// Time since the join started, in milliseconds.
     pub after_ms: u64,
@@ -95,7 +97,7 @@ pub struct Web {
 pub struct ClockStatus {
     /// The offset from the peers' median, in milliseconds; negative if the clock is behind.
     pub ahead_ms: i64,
-    /// How many peers' clocks it was compared with.
+    /// The number of peers whose clocks were compared with this node's.
     pub peers: u32,
     /// Whether this node refuses writes because of the offset.
     pub refusing: bool,
@@ -117,7 +119,7 @@ pub struct Traffic {
 /// A node's own identity and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// The full id.
     pub id: String,
@@ -167,12 +169,12 @@ pub struct Notice {
     pub kind: Option<String>,
     /// A description of the condition.
     pub message: String,
-    /// What to do about it.
+    /// What to do about the condition.
     pub hint: Option<String>,
     /// When the condition began, as RFC 3339.
     #[serde(default)]
     pub since: Option<String>,
-    /// How often it has occurred since then, if it recurs.
+    /// How often the condition has occurred since it began, if it recurs.
     #[serde(default)]
     pub times: u64,
 }
@@ -184,8 +186,8 @@ pub struct Notice {
 pub struct CreateDataCenter {
     /// The name of the cluster.
     pub name: String,
-    /// Whether other local users of the hosts may see only the state of the nodes. By default they
-    /// may read all settings, users and sessions, but no secrets.
+    /// Whether to restrict the hosts' non-root users to viewing the state of the nodes. By default
+    /// they are allowed to read all settings, users and sessions, but no secrets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,
 }
@@ -275,7 +277,8 @@ pub struct Join {
     pub replace: bool,
 }
 
-/// Timeout for a join. The node tries the seeds in sequence, and each may be slow.
+/// Timeout for a join. It is long because the node tries the seed members one after another, and
+/// each can be slow.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Operation for Join {
@@ -335,7 +338,7 @@ impl Operation for CheckJoin {
 pub struct JoinChecks {
     /// Whether all checks pass.
     pub passes: bool,
-    /// The seed that responded, by name if it gave one.
+    /// The seed member that responded to the check, by name if it sent its name.
     pub seed: Option<String>,
     /// The checks, in the order in which a seed runs them. Those after a failed check are skipped.
     pub checks: Vec<JoinCheck>,
@@ -352,7 +355,7 @@ pub struct JoinCheck {
     pub passes: Option<bool>,
     /// Why the check failed.
     pub message: Option<String>,
-    /// What to do about it.
+    /// What to do about the failure.
     pub hint: Option<String>,
 }
 
@@ -470,7 +473,7 @@ impl Operation for ResetIdentity {
 /// The result of an identity reset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IdentityReset {
-    /// The new node; it will ask for this name when it joins.
+    /// The node's new identity. The node requests this name when it joins a cluster.
     pub node: Named,
     /// The old node's id; `None` if it could not be read from disk.
     pub was: Option<String>,

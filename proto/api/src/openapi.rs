@@ -91,7 +91,7 @@ fn parameter(field: &Field) -> Value {
         "description": field.text,
         "schema": field.schema,
     });
-    // A bare `?full` sets the flag.
+    // A boolean query parameter can be given without a value, as in `?full`.
     if field.place == ParamLocation::Query && field.schema["type"] == "boolean" {
         parameter["allowEmptyValue"] = true.into();
     }
@@ -190,7 +190,8 @@ fn error_responses(schemas: &Map<String, Value>) -> Map<String, Value> {
     responses
 }
 
-/// Returns the name of the shared response for this code's status: the first code with that status.
+/// Returns the name under which the OpenAPI response for this code is stored. Codes with the same
+/// HTTP status share one response, named after the first of them.
 fn response_name(code: ErrorCode) -> String {
     let first = ErrorCode::OF_AGENTS.into_iter().find(|of| of.http_status() == code.http_status());
     code_name(first.unwrap_or(code))

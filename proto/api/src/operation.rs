@@ -45,7 +45,7 @@ impl Method {
     }
 }
 
-/// Marks a type that is listed in the operation table. Only the table implements it.
+/// Marks a request type that is listed in the `operations!` macro. Do not implement it by hand.
 pub trait InTable {}
 
 /// An API operation. Each one is listed in [`operations!`](super::operations).
@@ -61,23 +61,24 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     /// The path below [`ROOT`](super::ROOT). `{field}` matches one segment, and `{*field}` all
     /// remaining segments.
     const PATH: &'static str;
-    /// The verb that the caller must have on at least one resource. Otherwise the request is
-    /// rejected before the body, which names the resource, is read.
+    /// The privilege that the operation requires. A caller that lacks it on every resource is
+    /// rejected before the request body is read.
     const VERB: Verb;
     /// The fields that are query parameters even though the request has a body.
     const QUERY: &'static [&'static str] = &[];
     /// Maximum size of the body, in bytes.
     const BODY_BYTES_MAX: usize = BODY_BYTES_MAX;
-    /// Whether the response is aggregated from other nodes, and so may take seconds.
+    /// Whether the response is aggregated from other nodes, which can take seconds.
     const ASKS_OTHERS: bool = false;
-    /// Whether a member may forward the operation to another node on behalf of its user.
+    /// Whether a member is allowed to forward the operation to another node on behalf of its user.
     ///
     /// Root on any host has full access through every node. Membership operations must therefore be
     /// requested on the node itself, or one compromised host could make all others remove each
     /// other.
     const THROUGH_NODES: bool = true;
-    /// Returns whether the change has yet to reach the nodes that the caller waited for (HTTP 202
-    /// instead of 200). `None` for operations that do not wait for other nodes.
+    /// A function that returns whether the write has yet to reach the nodes that the caller waited
+    /// for. If so, the status is HTTP 202 instead of 200. `None` for operations that do not wait
+    /// for other nodes.
     const IS_ON_ITS_WAY: Option<fn(&Output<Self>) -> bool> = None;
     /// Extracts the `ETag` header value from a response, for later conditional writes. `None` for
     /// operations without one.
@@ -88,8 +89,8 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     /// operation that is fully described by its [`parts`](Self::parts).
     fn resource(&self) -> Resource<'_>;
 
-    /// Returns additional resources that the operation acts on. The caller must have the verb on
-    /// each.
+    /// Returns additional resources that the operation acts on. The caller must have the
+    /// operation's privilege on each.
     fn parts(&self) -> Vec<Resource<'_>> {
         Vec::new()
     }
@@ -122,17 +123,18 @@ pub trait Shape: 'static {
 pub enum Kind {
     /// [`JsonResponse`].
     Whole,
-    /// [`Large`].
+    /// A single JSON value that can be large; see [`Large`].
     Large,
-    /// [`Listed`].
+    /// A JSON array; see [`Listed`].
     Listed,
-    /// [`Streamed`].
+    /// A stream of server-sent events; see [`Streamed`].
     Streamed,
-    /// [`Raw`].
+    /// Raw file contents; see [`Raw`].
     Raw,
 }
 
-/// A single JSON value that is small, or is the result of a write and is sent regardless of size.
+/// A response that is a single JSON value and is sent without waiting for memory budget. Used for
+/// small values and for the results of writes.
 #[derive(Debug)]
 pub struct JsonResponse<T>(PhantomData<T>);
 

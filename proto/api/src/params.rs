@@ -8,15 +8,15 @@ use super::{IF_MATCH, LAST_EVENT_ID, Method, Operation};
 /// of per operation.
 #[derive(Debug, Clone, Copy)]
 pub struct Outline {
-    /// As [`Operation::METHOD`].
+    /// The HTTP method; see [`Operation::METHOD`].
     pub method: Method,
-    /// As [`Operation::PATH`].
+    /// The path template; see [`Operation::PATH`].
     pub path: &'static str,
-    /// As [`Operation::VERB`].
+    /// The required privilege; see [`Operation::VERB`].
     pub verb: Verb,
-    /// As [`Operation::QUERY`].
+    /// The fields that are always query parameters; see [`Operation::QUERY`].
     pub query: &'static [&'static str],
-    /// As [`Operation::BODY_BYTES_MAX`].
+    /// Maximum size of the request body; see [`Operation::BODY_BYTES_MAX`].
     pub body_bytes_max: usize,
 }
 
@@ -32,7 +32,8 @@ impl Outline {
         }
     }
 
-    /// Returns the location of a field, following the rules in [`api`](super).
+    /// Returns whether a request field is sent in the path, the query, a header or the body. The
+    /// rules are in [`api`](super).
     pub fn location(&self, field: &str) -> ParamLocation {
         let mut named = self.path.split('/').filter_map(|s| s.strip_prefix('{')?.strip_suffix('}'));
         if named.any(|name| name.trim_start_matches('*') == field) {

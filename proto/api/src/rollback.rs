@@ -15,7 +15,7 @@ use super::{JsonResponse, Method, Operation, Since, Span, Wait, WaitOutcome, fla
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevertSettings {
-    /// The point in time.
+    /// The point in time to roll back to.
     pub at: Since,
     /// Only the settings at or below this path.
     #[serde(default)]
@@ -27,7 +27,7 @@ pub struct RevertSettings {
     /// How many nodes must have the rollback before the response is sent.
     #[serde(default)]
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes that `wait` requires; `None` is ten seconds.
     #[serde(default)]
     pub timeout: Option<Span>,
 }
@@ -41,7 +41,8 @@ impl Operation for RevertSettings {
     const IS_ON_ITS_WAY: Option<fn(&RollbackOutcome) -> bool> =
         Some(|outcome| !outcome.wait.met && !outcome.dry_run);
 
-    /// The privilege is checked on each document that is written.
+    /// Names no single resource, because the privilege is checked on each document that the
+    /// rollback writes.
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
     }
@@ -88,7 +89,8 @@ impl Operation for VerifyHistory {
     }
 
     fn patience(&self) -> Duration {
-        // 100 MB of small changes are some 200,000 signatures.
+        // The timeout is long because a history of 100 MB can hold about 200,000 signatures to
+        // verify.
         Duration::from_secs(120)
     }
 }
@@ -99,7 +101,7 @@ impl Operation for VerifyHistory {
 pub struct Verified {
     /// How many changes were checked.
     pub changes: usize,
-    /// How many nodes have signed them.
+    /// How many distinct nodes signed the checked changes.
     pub nodes: usize,
     /// The changes that failed verification, earliest first; at most 100.
     pub wrong: Vec<WrongChange>,
@@ -110,7 +112,7 @@ pub struct Verified {
 pub struct WrongChange {
     /// The document.
     pub path: String,
-    /// The change's stamp.
+    /// The change's stamp: a timestamp that also serves as its id.
     pub stamp: String,
     /// The node that the change claims as its writer.
     pub writer: String,

@@ -36,7 +36,8 @@ pub struct SectionInfo {
     pub name: String,
     /// A description of the section.
     pub about: String,
-    /// The format of the last path segment; absent for a singleton, whose path is the section name.
+    /// The format of the id that ends each document's path. Absent if the section is a single
+    /// document, whose path is the section name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// The allowed values of each document's `type` field.
@@ -50,7 +51,8 @@ pub struct SectionInfo {
 
 impl Item for SectionInfo {
     fn right(&self) -> Option<Right<'_>> {
-        // The schema reveals nothing about the stored settings.
+        // No per-item check is needed, because the schema reveals nothing about the stored
+        // settings.
         None
     }
 }
@@ -66,10 +68,10 @@ pub struct TypeInfo {
     pub fields: Vec<FieldInfo>,
 }
 
-/// A field.
+/// The description of one field in a settings section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FieldInfo {
-    /// Its name.
+    /// The field's name.
     pub name: String,
     /// A description of the field.
     pub about: String,
@@ -84,7 +86,7 @@ pub struct FieldInfo {
     pub required: bool,
     /// Whether the field is immutable after the document is created.
     pub fixed: bool,
-    /// Whether it is a secret.
+    /// Whether the field's value is a secret.
     pub secret: bool,
 }
 

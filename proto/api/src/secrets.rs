@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Item, Listed, Method, Operation};
 
-/// Lists the secrets known to former members that have not been replaced yet. Change such a
-/// password where it is used first, then here.
+/// Lists the secrets that former members could read and that have not been replaced yet. Change
+/// such a password in the external service first, then in the settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListExposed {}
@@ -34,8 +34,8 @@ pub struct ExposedSecret {
     pub path: String,
     /// The field.
     pub field: String,
-    /// The names of the former members that could read it. If empty, no member can decrypt it any
-    /// more.
+    /// The names of the former members that could read the secret. If empty, the secret is listed
+    /// because no current member can decrypt it.
     pub known_to: Vec<String>,
 }
 

@@ -54,7 +54,7 @@ pub struct Document {
     /// Who wrote each field and when, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub meta: Option<BTreeMap<String, FieldMeta>>,
-    /// Schema violations, which may include fields from a newer version.
+    /// The document's schema violations. A field written by a newer version can also appear here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<String>,
     /// The fields whose values at the requested time are no longer stored.
@@ -71,11 +71,11 @@ impl Item for Document {
 /// Who wrote a field, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FieldMeta {
-    /// The stamp of the change that wrote it.
+    /// The stamp (timestamp and id) of the change that wrote the field.
     pub stamp: String,
-    /// The name of the node where it was written.
+    /// The name of the node where the field was written.
     pub writer: String,
-    /// Who requested the change on that node.
+    /// The user or program that requested the change.
     pub actor: String,
 }
 
@@ -109,12 +109,12 @@ impl Operation for GetDocument {
     }
 }
 
-/// A document with its stamp and its `etag`.
+/// A document, with the stamp of its newest change and its `etag`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StampedDocument {
     /// The document's path.
     pub path: String,
-    /// The stamp of its newest change.
+    /// The stamp (timestamp and id) of the document's newest change.
     pub stamp: String,
     /// An opaque string that changes with every change of the document. Pass it as `if_match` for a
     /// conditional write.
@@ -125,7 +125,7 @@ pub struct StampedDocument {
     /// Who wrote each field and when, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub meta: Option<BTreeMap<String, FieldMeta>>,
-    /// Schema violations, which may include fields from a newer version.
+    /// The document's schema violations. A field written by a newer version can also appear here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<String>,
     /// If the document is invalid: its latest valid state, or empty if none is known.
@@ -134,7 +134,7 @@ pub struct StampedDocument {
     /// The trial changes that await confirmation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tried: Vec<UnconfirmedChange>,
-    /// If secrets were requested: why each one that this node cannot decrypt failed.
+    /// For each requested secret that this node cannot decrypt: the reason, by field name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unopened: BTreeMap<String, String>,
 }
@@ -146,13 +146,13 @@ pub struct StampedDocument {
 pub struct UnconfirmedChange {
     /// When the trial ends, as RFC 3339.
     pub until: String,
-    /// The fields whose values it determines.
+    /// The fields whose current values come from this trial change.
     pub fields: Vec<String>,
     /// The values that will be restored. Fields missing here will be removed.
     pub before: Fields,
-    /// The name of the node where it was written.
+    /// The name of the node where the change was written.
     pub writer: String,
-    /// Who requested the change on that node.
+    /// The user or program that requested the change.
     pub actor: String,
 }
 
@@ -172,13 +172,13 @@ pub struct SetFields {
     pub if_match: Option<String>,
     /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes that `wait` requires; `None` is ten seconds.
     pub timeout: Option<Span>,
     /// The trial period, at most one day. Each node then restores the previous values, unless the
     /// change is confirmed or the fields are overwritten. `None` makes the change permanent.
     pub try_for: Option<Span>,
-    /// Whether the values are secrets. This is automatic in sections, and for fields that were
-    /// secret before.
+    /// Whether to store the values as secrets. Not needed for fields that the schema declares
+    /// secret, or that were secret before.
     #[serde(deserialize_with = "flag", skip_serializing_if = "std::ops::Not::not")]
     pub secret: bool,
 }
@@ -208,15 +208,15 @@ pub struct RemoveDocument {
     /// The document's path.
     #[schemars(example = "storage/nas1")]
     pub path: String,
-    /// Whether to also remove the documents that refer to it. Otherwise the removal is refused if
-    /// there are any.
+    /// Whether to also remove the documents that refer to this one. Otherwise the removal is
+    /// refused if there are any.
     #[serde(deserialize_with = "flag")]
     pub force: bool,
     /// Removes only if the document still has this `etag`.
     pub if_match: Option<String>,
     /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes that `wait` requires; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 
@@ -251,7 +251,7 @@ pub struct Revert {
     /// How many nodes must have the change before the response is sent.
     #[serde(default)]
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes that `wait` requires; `None` is ten seconds.
     #[serde(default)]
     pub timeout: Option<Span>,
 }
@@ -319,24 +319,24 @@ impl Operation for GetHistory {
 /// One change of a document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HistoryEntry {
-    /// The change's stamp.
+    /// The change's stamp: a timestamp that also serves as its id.
     pub stamp: String,
-    /// When it was written by the writer's clock, as RFC 3339.
+    /// When the change was written, by the writing node's clock, as RFC 3339.
     pub at: String,
-    /// The name of the node where it was written.
+    /// The name of the node where the change was written.
     pub writer: String,
-    /// Who requested the change on that node.
+    /// The user or program that requested the change.
     pub actor: String,
-    /// The fields that it set.
+    /// The fields that the change set.
     #[serde(default)]
     pub set: Fields,
-    /// The fields that it removed.
+    /// The fields that the change removed.
     #[serde(default)]
     pub unset: Vec<String>,
-    /// Fields that it set to values that the history no longer keeps.
+    /// The fields that the change set, but whose values have since been dropped from the history.
     #[serde(default)]
     pub left_out: Vec<String>,
-    /// Whether it removed the whole document.
+    /// Whether the change removed the whole document.
     pub removed: bool,
     /// Whether any part of the change is still in effect.
     pub current: bool,
@@ -344,7 +344,7 @@ pub struct HistoryEntry {
     /// permanent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tried_until: Option<String>,
-    /// Whether none of the fields that it wrote had a value before.
+    /// Whether all fields that the change wrote were previously unset.
     #[serde(default)]
     pub new: bool,
 }
@@ -389,7 +389,7 @@ pub struct SettleConflict {
     pub value: Option<Value>,
     /// How many nodes must have the change before the response is sent.
     pub wait: Wait,
-    /// Timeout for that wait; `None` is ten seconds.
+    /// How long to wait for the nodes that `wait` requires; `None` is ten seconds.
     pub timeout: Option<Span>,
 }
 
@@ -421,7 +421,7 @@ pub struct Conflict {
     pub field: String,
     /// The edit that is in effect.
     pub winner: Edit,
-    /// The edits that lost.
+    /// The concurrent edits that are not in effect.
     pub losers: Vec<LosingEdit>,
 }
 
@@ -434,25 +434,25 @@ impl Item for Conflict {
 /// One edit of one field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Edit {
-    /// The stamp of the change that it was part of.
+    /// The stamp (timestamp and id) of the change that contains the edit.
     pub stamp: String,
     /// The value; `None` if the edit removed the field.
     pub value: Option<Value>,
-    /// The name of the node where it was written.
+    /// The name of the node where the edit was written.
     pub writer: String,
-    /// Who requested the change on that node.
+    /// The user or program that requested the edit.
     pub actor: String,
-    /// When it was written by the writer's clock, as RFC 3339.
+    /// When the edit was written, by the writing node's clock, as RFC 3339.
     pub at: String,
 }
 
-/// An edit that lost, with everything that was written together with it.
+/// An edit that lost a conflict, with the whole change that contains it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LosingEdit {
     /// The edit.
     #[serde(flatten)]
     pub edit: Edit,
-    /// The change that it was part of.
+    /// The change that contains the edit.
     pub change: WrittenChange,
 }
 
@@ -460,11 +460,11 @@ pub struct LosingEdit {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct WrittenChange {
-    /// The fields that it set.
+    /// The fields that the change set.
     pub set: Fields,
-    /// The fields that it removed.
+    /// The fields that the change removed.
     pub unset: Vec<String>,
-    /// Whether it removed the whole document.
+    /// Whether the change removed the whole document.
     pub removed: bool,
 }
 
@@ -473,22 +473,26 @@ pub struct WrittenChange {
 #[serde(default)]
 #[schemars(rename = "Room")]
 pub struct SettingsUsage {
-    /// Changes with a value that is current or part of a conflict. The limit applies to these.
+    /// The size of the changes whose values are current or part of a conflict. `limit_bytes`
+    /// applies to this size.
     pub live_bytes: u64,
     /// The limit for `live_bytes`; a write that would exceed it is refused.
     pub limit_bytes: u64,
-    /// Superseded changes. The oldest are dropped when `live_bytes` needs the space.
+    /// The size of the superseded changes. The oldest are dropped when `live_bytes` needs the
+    /// space.
     pub history_bytes: u64,
     /// Tombstones of removed documents and fields, which keep a late, older edit from resurrecting
     /// them. They are garbage-collected once every member has them.
     pub marker_bytes: u64,
     /// The cluster's internal records: members and invitations.
     pub record_bytes: u64,
-    /// Space reserved for those records, and for repairs when the quota is exhausted.
+    /// Space reserved for the cluster's internal records, and for repairs when the quota is
+    /// exhausted.
     pub reserve_bytes: u64,
     /// The journal on this node's disk.
     pub journal_bytes: u64,
-    /// The number of writers (agent runs that wrote something) still tracked individually.
+    /// The number of writers that are still tracked individually. Each run of an agent that wrote a
+    /// change is one writer.
     pub writers: u64,
     /// The number of completed garbage-collection rounds.
     pub agreements: u64,

@@ -47,7 +47,7 @@ impl FromStr for Span {
     type Err = SpanError;
 
     fn from_str(text: &str) -> Result<Self, SpanError> {
-        // Truncate the quoted input, which is untrusted.
+        // The input is untrusted, so error messages quote at most 40 characters of it.
         let quoted = || text.chars().take(40).collect::<String>();
         let malformed = || SpanError::Malformed(quoted());
         let mut total_ms: u64 = 0;

@@ -142,5 +142,6 @@ macro_rules! are_in_table {
 
 crate::operations!(are_in_table);
 
-// Released requests whose routes are served by a type with more fields.
+// These request types remain for compatibility. They are not in the table, because their routes are
+// now served by types with more fields.
 are_in_table!(crate::node::Create, crate::access::SetPassword);

@@ -55,8 +55,8 @@ const NODE_STATES: [&str; 6] = ["alive", "suspect", "down", "left", "removed", "
 
 /// An item that a selector can match.
 pub trait Subject {
-    /// Returns whether any of the item's values for `key` satisfies `fits`. Without a key, tests
-    /// the values used for free-text search.
+    /// Returns whether any of the item's values for `key` satisfies the predicate. Without a key,
+    /// tests the values used for free-text search.
     fn has(&self, key: Option<Key>, fits: &dyn Fn(&str) -> bool) -> bool;
 }
 
@@ -87,7 +87,7 @@ impl Target {
     /// Parses a node selector.
     ///
     /// # Errors
-    /// As for [`of_guests`](Self::of_guests).
+    /// A key or value is misspelt, which would otherwise silently match nothing.
     pub fn of_nodes(text: &str) -> Result<Self, String> {
         Self::parse(text, NODE_KEYS, |key, value| match key {
             Key::State => one_of("state", value, &NODE_STATES),
@@ -100,7 +100,8 @@ impl Target {
         self.0.iter().all(|term| subject.has(term.key, &|text| term.matches(text)))
     }
 
-    /// Returns whether guests of this node can match, so that the node needs to be queried.
+    /// Returns whether the selector could match any guest of the given node. If not, that node need
+    /// not be queried.
     pub fn may_match_node(&self, name: &str, id: &str, tags: &[String]) -> bool {
         self.0.iter().all(|term| match term.key {
             Some(Key::Node) => term.matches(name) || term.matches(id),
@@ -131,7 +132,8 @@ impl Target {
             return Err(format!("a target has at most {TEXT_BYTES_MAX} bytes"));
         }
         let term = |word: &str| {
-            // MAC and IPv6 addresses contain colons too, but with only hex digits before them.
+            // A colon does not always end a key, since MAC and IPv6 addresses contain colons too. A
+            // prefix of only hex digits is therefore not a key.
             let is_key = |(key, _): &(&str, &str)| {
                 key.bytes().all(|b| b.is_ascii_alphabetic() || b == b'-')
                     && !key.bytes().all(|b| b.is_ascii_hexdigit())

@@ -11,20 +11,20 @@ use serde::{Deserialize, Serialize, Serializer};
 /// How many nodes must have a write before it returns. This node always counts as one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Wait {
-    /// On this node's disk only.
+    /// Waits only until the write is on this node's disk.
     #[default]
     Local,
-    /// On more than half of the members that are not removed.
+    /// Waits for more than half of the members that are not removed.
     Majority,
-    /// On all members that are not removed.
+    /// Waits for all members that are not removed.
     All,
-    /// On this many nodes.
+    /// Waits for this many nodes.
     Nodes(u32),
 }
 
 impl Wait {
-    /// Returns how many of `of` nodes must have the write; at least one. The result may exceed
-    /// `of`, in which case the wait cannot be met.
+    /// Returns how many nodes must have the write in a cluster of the given size; at least one. If
+    /// the result exceeds the cluster size, the wait cannot succeed.
     pub fn needed(self, of: u32) -> u32 {
         match self {
             Self::Local => 1,
@@ -124,7 +124,8 @@ pub struct WaitOutcome {
     pub met: bool,
     /// The names of the members that have not acknowledged the write yet.
     pub missing: Vec<String>,
-    /// The known reasons for that, each with the member's name and what the operator can do.
+    /// Why members have not acknowledged the write, if known. Each entry has the member's name and
+    /// what the operator can do.
     #[serde(default)]
     pub reasons: Vec<String>,
 }

@@ -23,12 +23,12 @@ pub const LARGE_BYTES: u64 = 1184;
 /// How long the peer counts as active after a packet from it arrives.
 const PEER_ACTIVE_FOR: Duration = Duration::from_millis(400);
 
-/// A black hole is reported after this many consecutive probes in which only the small message
-/// arrived, and no sooner than `TIME_MIN`.
+/// Number of consecutive probes in which the small message arrives but the large one does not,
+/// before an MTU black hole is reported. At least [`TIME_MIN`] must have passed as well.
 const FAILURES_MIN: u32 = 3;
 const TIME_MIN: Duration = Duration::from_secs(5);
 
-/// Initial and maximum delay between probes.
+/// Initial delay between probes. It grows up to [`PROBE_DELAY_MAX`].
 const PROBE_DELAY: Duration = Duration::from_secs(2);
 const PROBE_DELAY_MAX: Duration = Duration::from_secs(10);
 const PROBE_BACKOFF: Backoff = Backoff::new(PROBE_DELAY, PROBE_DELAY_MAX);
@@ -48,12 +48,13 @@ pub struct UnackedPeriod {
 #[derive(Debug, Default)]
 pub struct BlackHoleDetector {
     wait: Option<UnackedPeriod>,
-    /// The time of the last [`BlackHoleDetector::poll_stalled`] call, and the number of packets received by then.
+    /// The time of the last [`BlackHoleDetector::poll_stalled`] call.
     last_poll: Duration,
     received: u64,
     /// When a new packet from the peer was last seen.
     received_at: Option<Duration>,
-    /// How long the peer has been active during the current period.
+    /// How long the peer has been sending packets while the current large data has gone
+    /// unacknowledged.
     active_time: Duration,
 }
 
@@ -73,7 +74,8 @@ impl BlackHoleDetector {
             return false;
         };
         if self.wait != wait {
-            // The peer acknowledged the previous data, so it was active until now.
+            // A new unacknowledged period has begun. The peer acknowledged the previous data, so
+            // count it as active up to now.
             let audible = now.saturating_sub(current.since).min(PEER_ACTIVE_FOR);
             *self = Self {
                 wait,
@@ -123,7 +125,7 @@ impl BlackHoleProbes {
         should_report
     }
 
-    /// Whether no probe has failed yet.
+    /// Returns whether no probe has failed yet.
     pub fn is_first(&self) -> bool {
         self.count == 0
     }
@@ -171,7 +173,7 @@ mod tests {
     fn slow_link_does_not_stall() {
         // 10 kB/s: a packet of 1,200 bytes is confirmed every 120 ms, and then the next one waits.
         assert_eq!(stall_time(60_000, |at| Some(at / 120 * 120), |at| at / 120), None);
-        // And at 2.4 kB/s.
+        // Nor does a link of 2.4 kB/s stall, where a packet is acknowledged every 500 ms.
         assert_eq!(stall_time(60_000, |at| Some(at / 500 * 500), |at| at / 500), None);
     }
 

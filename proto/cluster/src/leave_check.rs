@@ -22,7 +22,7 @@ pub enum DataLossReason {
     Last,
     /// No other member is reachable.
     Unreached {
-        /// Their names.
+        /// The names of the unreachable members.
         away: Vec<String>,
     },
     /// Other members are reachable, but none confirmed in time that it has the data.
@@ -37,7 +37,7 @@ pub enum DataLossReason {
 pub struct Loss {
     /// The cluster name.
     pub datacenter: String,
-    /// Why it would be lost.
+    /// The reason that no other node is known to have the data.
     pub lacking: DataLossReason,
     /// How many documents the node holds.
     pub documents: usize,
@@ -69,7 +69,8 @@ impl Loss {
             }
         };
         let (unseen, _) = replica.delta(seen);
-        // Changes that another node wrote are on the disk of that node.
+        // Only this node's own changes are at risk, because every other change is on its writer's
+        // disk.
         let own = unseen.iter().filter(|change| change.dot.writer.node == me);
         let unseen = own.map(|change| &change.path).filter(|path| !path.is_reserved());
         Some(Self {
@@ -186,7 +187,8 @@ mod tests {
     fn last_member_is_warned_that_the_cluster_ends() {
         let mut last = member_of(1);
         set(&mut last, "storage/nas1");
-        // No member is left that could have confirmed anything.
+        // The `confirmed` flag is ignored, because there is no other member that could have
+        // confirmed.
         let loss = Loss::of(&last, &[], true, &VersionVector::default()).expect("all is lost");
         assert_eq!(
             loss.to_string(),

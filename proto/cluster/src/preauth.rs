@@ -21,11 +21,12 @@ pub const PER_SOURCE: RateLimit = RateLimit { per_second: 100.0, burst: 300.0 };
 /// size.
 pub const IN_ALL: RateLimit = RateLimit { per_second: 400.0, burst: 1000.0 };
 
-/// Per-source rate limit on the reserve for new sources. It admits a source that has rarely
-/// connected even when [`IN_ALL`] is exhausted, as long as [`FIRST_IN_ALL`] lasts.
+/// Per-source rate limit for the handshake capacity reserved for new sources. A source that has
+/// rarely connected is admitted even when [`IN_ALL`] is exhausted, until [`FIRST_IN_ALL`] is
+/// exhausted too.
 pub const FIRST_PER_SOURCE: RateLimit = RateLimit { per_second: 0.1, burst: 4.0 };
 
-/// Global rate limit on the reserve for new sources.
+/// Global rate limit for the handshake capacity reserved for sources that have rarely connected.
 pub const FIRST_IN_ALL: RateLimit = RateLimit { per_second: 100.0, burst: 1000.0 };
 
 /// Maximum number of unauthenticated connections, at about 65 kB of memory each. A closed
@@ -40,12 +41,13 @@ pub const OPEN_FOR_FIRST: usize = 96;
 /// because all members may start at once.
 pub const OPEN_OF_MEMBERS_MAX: usize = 1024;
 
-/// Number of open connections from which each network is limited to [`OPEN_EACH_MAX`], so that a
-/// few networks cannot use up the rest. A network is an IPv4 address or an IPv6 /48, the largest
-/// prefix that one site usually has (RFC 6177).
+/// Threshold of open unauthenticated connections. Once it is reached, each network is limited to
+/// [`OPEN_EACH_MAX`] connections, so that a few networks cannot use up the rest. A network is an
+/// IPv4 address or an IPv6 /48, the largest prefix that one site usually has (RFC 6177).
 pub const OPEN_CROWDED: usize = 256;
 
-/// See [`OPEN_CROWDED`].
+/// Maximum number of unauthenticated connections per network, once [`OPEN_CROWDED`] are open in
+/// total.
 pub const OPEN_EACH_MAX: usize = 8;
 
 /// Maximum number of sources with their own token buckets. The fullest buckets are evicted first,
@@ -135,13 +137,14 @@ pub struct HandshakeLimiter {
 /// Counts of open unauthenticated connections, by network.
 #[derive(Debug, Default)]
 struct OpenConnections {
-    /// Invariant: the sum of `of_network`.
+    /// Total number of open connections. Always equals the sum of the per-network counts.
     all: usize,
     of_network: BTreeMap<Source, usize>,
 }
 
 impl OpenConnections {
-    /// Whether `source` may open another connection under a total limit of `most`.
+    /// Whether `source` may open another connection, given that at most `limit` can be open in
+    /// total.
     fn has_capacity(&self, source: Source, most: usize) -> bool {
         let own = self.of_network.get(&source.network()).copied().unwrap_or(0);
         self.all < most && (self.all < OPEN_CROWDED || own < OPEN_EACH_MAX)
@@ -188,8 +191,8 @@ impl HandshakeLimiter {
     }
 
     /// Admits a handshake from `source` and counts its connection as open until
-    /// [`HandshakeLimiter::end`]. Returns `None` if a limit is reached. `is_members` reports whether a
-    /// member has an address at this source, and is called only if needed.
+    /// [`HandshakeLimiter::end`]. Returns `None` if a limit is reached. `is_member_address` reports
+    /// whether a member has an address at this source, and is called only if needed.
     pub fn begin(
         &mut self,
         source: Source,
@@ -239,9 +242,10 @@ impl HandshakeLimiter {
         }
     }
 
-    /// Whether to require address validation (RFC 9000, section 8.1.2): half of the global or this
-    /// source's burst is used, or a quarter of the connections. A peer that spoofs another host's
-    /// address can therefore use up no more than that half.
+    /// Whether to require address validation (RFC 9000, section 8.1.2). It is required once half of
+    /// the global burst or half of this source's burst is used, or a quarter of the allowed
+    /// connections are open. A peer that spoofs another host's address can therefore use up at most
+    /// half of that host's burst.
     pub fn needs_address_validation(&self, source: Source) -> bool {
         let own = self.sources.get(&source);
         self.general.fill_ratio(IN_ALL) < 0.5
@@ -259,12 +263,13 @@ impl HandshakeLimiter {
     }
 }
 
-/// Slots for unauthenticated peers. When all are in use, a new peer evicts the oldest slot of the
-/// sources that hold the most, unless its own source holds as many. Many sources with one slot each
-/// therefore cannot lock others out: each keeps its slot only until all slots have turned over.
+/// A fixed number of slots for unauthenticated peers. When all are in use, a new peer evicts the
+/// oldest slot among the sources that hold the most slots, unless its own source already holds as
+/// many. Many sources with one slot each therefore cannot lock others out, because their slots are
+/// evicted in turn.
 ///
-/// [`IN_ALL`] and [`FIRST_IN_ALL`] allow 500 handshakes per second, plus their bursts. That could
-/// turn the slots over continuously, so members have separate slots.
+/// [`IN_ALL`] and [`FIRST_IN_ALL`] allow 500 handshakes per second, plus their bursts. That rate
+/// could evict slots continuously, so members have separate slots.
 #[derive(Debug)]
 pub struct PreauthSlots {
     most: usize,
@@ -283,7 +288,7 @@ pub struct AcquiredSlot {
 }
 
 impl PreauthSlots {
-    /// Creates `most` free slots.
+    /// Creates `limit` free slots.
     pub fn new(most: usize) -> Self {
         Self { most, next: 0, taken: BTreeMap::new(), of_source: BTreeMap::new() }
     }
@@ -357,8 +362,9 @@ mod tests {
         begun.is_some()
     }
 
-    /// The peer controls how long QUIC keeps a closed connection. Without the limit, 2,000 at once
-    /// or 400 per second grow an agent by 58 MB.
+    /// A closed connection must count against the limit until QUIC has drained it, because the peer
+    /// controls how long that takes. Without the limit, 2,000 connections at once or 400 per second
+    /// grow the agent's memory by 58 MB.
     #[test]
     fn unauthenticated_connections_count_until_drained() {
         let mut handshakes = HandshakeLimiter::new(at(0));
@@ -375,8 +381,9 @@ mod tests {
         assert!(handshakes.begin(source(5_002), || false, at(0)).is_none());
     }
 
-    /// Spoofed sources can hold connections open by faking a long round trip while releasing their
-    /// slots immediately, so open connections must trigger address validation too.
+    /// The number of open connections must trigger address validation too. A peer with a spoofed
+    /// address can release its slot immediately and still keep the connection open by faking a long
+    /// round trip.
     #[test]
     fn quarter_of_connections_triggers_address_validation() {
         let mut handshakes = HandshakeLimiter::new(at(0));

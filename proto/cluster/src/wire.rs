@@ -30,7 +30,8 @@ use relay::RELAY_BYTES_MAX;
 /// The ALPN protocol ID (RFC 7301) between members.
 pub const ALPN_MEMBER: &[u8] = b"peerage/1";
 
-/// The ALPN protocol ID for joining, and for the seed's dial-back.
+/// The ALPN protocol ID for joining, and for the connection that the contacted member makes back to
+/// the joining node.
 pub const ALPN_JOIN: &[u8] = b"peerage-join/1";
 
 /// The peer protocol version. Incremented only for incompatible changes, not for fields or stream
@@ -61,8 +62,9 @@ pub const VERSION_BYTES_MAX: usize = 64;
 /// Maximum length of a refusal or close message, in bytes. Longer ones are truncated.
 pub const MESSAGE_BYTES_MAX: usize = 512;
 
-/// Encodes changes for a hello or refusal, giving priority to the last ones. A change that does not
-/// fit is omitted: an oversized hello would be rejected entirely, and most peers need no proof.
+/// Encodes membership-proof changes for a hello or refusal. If they exceed [`PROOF_BYTES_MAX`], the
+/// last ones have priority and those that do not fit are omitted. An oversized hello would be
+/// rejected entirely, and most peers need no proof.
 pub fn encode_proof(changes: &[SignedChange]) -> Vec<ByteBuf> {
     let mut budget = PROOF_BYTES_MAX;
     let fits = |change: &ByteBuf| {
@@ -120,11 +122,12 @@ pub struct Hello {
     /// Whether this is only an identity probe. The sender closes the connection after the response.
     #[serde(rename = "l", default)]
     pub only_looks: bool,
-    /// Another running agent with the receiver's key that the sender has seen. The receiver
-    /// responds with a [`DuplicateIdentityProof`] addressed to it.
+    /// Set if the sender has seen a second running agent that uses the receiver's key; identifies
+    /// that agent. The receiver responds with a [`DuplicateIdentityProof`] addressed to that agent.
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<BootId>,
-    /// The sender's duplicate-identity proof, addressed to the agent that the other side has seen.
+    /// Proof that the sender is running, addressed to a second agent that uses the same key. Sent
+    /// after the peer reported that agent.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub word: Option<DuplicateIdentityProof>,
     /// The digest of the sender's replica, at most [`DIGEST_BYTES_MAX`]. Nodes with equal digests
@@ -220,8 +223,8 @@ pub struct Refusal {
     /// What happened and what to do, for display. At most [`MESSAGE_BYTES_MAX`].
     #[serde(rename = "m", default)]
     pub message: String,
-    /// Proof of the cause: signed changes, such as the refused node's removal, or the [`DuplicateIdentityProof`]
-    /// of the other host with its key.
+    /// Proof of the refusal's cause. Either signed changes, such as the refused node's removal, or
+    /// a [`DuplicateIdentityProof`] from another host that uses the refused node's key.
     #[serde(rename = "e", default)]
     pub evidence: Vec<ByteBuf>,
 }
@@ -372,7 +375,7 @@ pub enum StreamKind {
     Digest,
     /// Unidirectional: ordered frames of changes and receipts, for the lifetime of the connection.
     Push,
-    /// Unidirectional: one [`RelayMessage`].
+    /// Unidirectional: one message to or from a relay.
     Detour,
     /// Unidirectional: padding that probes the path MTU. No node serves this kind; the receiver
     /// stops the stream, which shows the sender that it arrived.

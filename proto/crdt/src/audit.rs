@@ -26,10 +26,11 @@ pub struct AuditScope {
     node: NodeId,
     /// For each incarnation of the node, the first sequence number in scope.
     from: BTreeMap<Writer, u64>,
-    /// Earlier changes that are dated in the future. They imply nothing about the time of later
-    /// changes.
+    /// Changes that precede the range in `from` but are dated in the future. They are in scope
+    /// individually, because a false timestamp says nothing about when later changes were made.
     future_dated: BTreeSet<Dot>,
-    /// Other nodes, all of whose changes are in scope.
+    /// Additional signers. Every change that one of these nodes signed is in scope, regardless of
+    /// its time.
     others: BTreeSet<NodeId>,
 }
 
@@ -75,7 +76,8 @@ impl AuditScope {
     }
 
     /// Returns the stored changes in scope, for both settings and system records. Changes that
-    /// survive only as quotations are included regardless of their time.
+    /// exist only as copies embedded in equivocation evidence are included regardless of their
+    /// time.
     pub fn changes<'r>(&self, replica: &'r Replica) -> impl Iterator<Item = &'r SignedChange> {
         let keys = self.others.iter().chain([&self.node]);
         let signed = keys
@@ -93,8 +95,8 @@ impl AuditScope {
             .chain(BTreeMap::from_iter(quoted.map(|change| (change.hash(), change))).into_values())
     }
 
-    /// Returns the plan that undoes these changes in each settings document, optionally only at or
-    /// below a path.
+    /// Returns an undo plan for each settings document that the changes in scope touched. If
+    /// `below` is set, only documents at or below that path are included.
     pub fn undo_plans<'r>(
         &self,
         replica: &'r Replica,
@@ -178,7 +180,8 @@ mod tests {
     use super::*;
     use crate::{Change, Document, Field};
 
-    /// The time at which the tests revert changes, before history expires.
+    /// The time, in milliseconds, at which the tests revert changes. It is early enough that no
+    /// history has expired.
     const LATER_MS: u64 = 2_100_000_000;
 
     /// Returns the live fields of the test document.
@@ -215,7 +218,8 @@ mod tests {
     }
 
     proptest! {
-        /// Holds for any writers, order and causal history.
+        /// Reverting one node's writes preserves the other nodes' values, for any writers, order
+        /// and causal history.
         #[test]
         fn revert_keeps_and_restores_other_nodes_values(steps in steps(), node in 0u8..3) {
             let mut auditor = replica(3);
@@ -291,7 +295,8 @@ mod tests {
         assert_eq!(fields(&auditor), [(field(0), json!(66))].into());
     }
 
-    /// The compromised host backdates its changes.
+    /// A compromised host backdates its changes. They still count as no older than the changes that
+    /// they supersede.
     #[test]
     fn backdated_change_is_bounded_by_causality() {
         let (mut honest, mut compromised) = (replica(0), replica(1));

@@ -57,7 +57,8 @@ const VERSION: u8 = 1;
 /// ([`super::DOCUMENT_BYTES_MAX`]); the rest is for names, dots and hashes.
 pub const CHANGE_BYTES_MAX: usize = super::DOCUMENT_BYTES_MAX + 512 * 1024;
 
-/// Maximum encoded size of a change, including the audit path of a batch signature.
+/// Maximum encoded size of a change in bytes, including the Merkle audit path that links it to a
+/// batch signature.
 pub(super) const ENCODED_BYTES_MAX: usize = CHANGE_BYTES_MAX + 256;
 
 /// Maximum size of a change to a member, invitation or cluster record. Members exchange such
@@ -67,11 +68,12 @@ pub const RECORD_CHANGE_BYTES_MAX: usize = 8 * 1024;
 /// Maximum number of other changes that one change may reference as seen.
 pub const REFERENCES_MAX: usize = 16_384;
 
-/// Like [`REFERENCES_MAX`], for the records limited by [`RECORD_CHANGE_BYTES_MAX`].
+/// Maximum number of other changes that a change to a member, invitation or cluster record can
+/// reference.
 pub const RECORD_REFERENCES_MAX: usize = 64;
 
-/// Maximum MessagePack size of a value stored inline in the signed body. Larger values are
-/// detached; if one is omitted, its hash still takes 32 bytes.
+/// Maximum MessagePack size, in bytes, of a value stored inline in the signed body. A larger value
+/// is stored after the body, which then contains only its 32-byte hash.
 pub const INLINE_BYTES_MAX: usize = 64;
 
 /// A reference to a large value that is stored after the body.
@@ -164,22 +166,23 @@ pub struct Change {
     /// The [hash](SignedChange::hash) of the writer's previous change; `None` for its first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<ChangeHash>,
-    /// When it was made.
+    /// The hybrid logical time at which the change was made.
     pub at: Hlc,
-    /// The document that it writes to.
+    /// The document that the change writes to.
     pub path: Path,
-    /// The fields that it sets, except those whose values this copy omits. Only small values are
-    /// serialized in the body.
+    /// The fields that the change sets. A field is missing here if its superseded value was dropped
+    /// from this copy. Only small values are serialized in the body.
     #[serde(default, skip_serializing_if = "has_no_small", serialize_with = "only_small")]
     pub set: SmallMap<Field, Value>,
-    /// Hashes of the detached values, including omitted ones.
+    /// Hashes of the large values that are stored after the signed body. A hash stays even if its
+    /// value was dropped.
     #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
     pub(super) apart: SmallMap<Field, DetachedValue>,
-    /// The fields that it deletes.
+    /// The fields that the change deletes.
     #[serde(default, skip_serializing_if = "SmallSet::is_empty")]
     pub unset: SmallSet<Field>,
-    /// Whether it removes the document, including everything its writer had seen and any concurrent
-    /// write that is not newer.
+    /// Whether the change removes the document. A removal deletes every write that its writer had
+    /// seen, and any concurrent write that is not newer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remove: bool,
     /// The causal context: for each touched field, the changes that this one supersedes. Only the
@@ -187,12 +190,15 @@ pub struct Change {
     /// change is concurrent and remains as a conflict.
     #[serde(default, skip_serializing_if = "SmallMap::is_empty")]
     pub based_on: SmallMap<Field, Box<[Dot]>>,
-    /// The removals of the document that the writer had seen, the latest per writer.
+    /// The removals of this document that the change's writer had seen. Only the latest removal by
+    /// each writer is listed.
     #[serde(default, skip_serializing_if = "<[Dot]>::is_empty")]
     pub removals_seen: Box<[Dot]>,
-    /// For a removal: the other removals that it replaces, the latest per writer; `None` if equal
-    /// to `removals_seen`. They differ if the writer knows of a removal only through a later write.
-    /// It then does not know what that removal superseded, and cannot replace it.
+    /// If this change is a removal: the earlier removals that it replaces, listing the latest by
+    /// each writer. `None` means the same list as `removals_seen`.
+    ///
+    /// The lists differ if the writer learned of a removal only indirectly, through a later write.
+    /// The writer then does not know what that removal deleted, and cannot replace it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takes_over: Option<Box<[Dot]>>,
     /// The range of the writer's changes that were committed together with this one; `None` for a
@@ -285,14 +291,14 @@ pub enum ChangeError {
     Content(&'static str),
 }
 
-/// The signed remainder of an evicted change. It proves that the writer has written up to this
-/// sequence number.
+/// The dot, body hash and signature that are kept when a change is evicted. They prove that the
+/// writer has written up to this sequence number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedHead {
     /// The dot of the change.
     #[serde(rename = "d")]
     pub dot: Dot,
-    /// The SHA-256 of its body.
+    /// The SHA-256 of the change's body.
     #[serde(rename = "h")]
     body: ByteArray<32>,
     #[serde(rename = "s")]
@@ -338,15 +344,16 @@ pub struct SignedChange(Arc<SignedChangeInner>);
 
 struct SignedChangeInner {
     change: Change,
-    /// The hash of its body.
+    /// The hash of the change's body.
     hash: Hash,
     signature: OnceLock<Signature>,
-    /// The encoded size in bytes, without an audit path.
+    /// The encoded size in bytes, without the signature's Merkle audit path.
     size: u32,
     /// The original encoding, kept only if a newer version wrote it and it cannot be reproduced
     /// from `change`.
     bytes: Option<Arc<[u8]>>,
-    /// The change that this one quotes as equivocation evidence ([`equivocation_proof`]).
+    /// The change that is embedded in this one as evidence that its writer equivocated
+    /// ([`equivocation_proof`]).
     quoted: Option<SignedChange>,
 }
 
@@ -379,7 +386,7 @@ pub(super) fn sign_again(changes: &[SignedChange], key: &Keypair) -> Vec<SignedC
 }
 
 impl SignedChange {
-    /// Wraps an unabridged change that is still to be signed with [`sign_all`].
+    /// Wraps a new change, which must have all of its values. Sign it later with [`sign_all`].
     pub(super) fn unsigned(mut change: Change) -> Self {
         let large = change.set.iter().filter(|(_, value)| !is_small(value));
         let apart = |value| DetachedValue::of(&codec::encode(value));
@@ -390,7 +397,7 @@ impl SignedChange {
         Self(Arc::new(SignedChangeInner { change, hash, signature, size, bytes: None, quoted }))
     }
 
-    /// Signs an unabridged change. `key` must belong to the writer's node.
+    /// Signs a change, which must have all of its values. `key` must belong to the writer's node.
     #[cfg(test)]
     pub(super) fn sign(change: Change, key: &Keypair) -> Self {
         debug_assert_eq!(change.dot.writer.node, key.node_id());
@@ -417,7 +424,8 @@ impl SignedChange {
                 .zip(*bytes)
                 .is_none_or(|(value, bytes)| codec::encodes_to(value, bytes))
         };
-        // The remaining bytes have only one valid encoding.
+        // Only the body and the values need to be compared, because the rest of the envelope has
+        // only one valid encoding.
         let is_same = codec::encodes_to(&change, envelope.body)
             && change.apart.keys().zip(values).all(is_as_ours);
         let signature = envelope.signature.into();
@@ -511,7 +519,7 @@ impl SignedChange {
             .expect("any of the values can be left out")
     }
 
-    /// Returns the change that this one quotes as equivocation evidence.
+    /// Returns the change that is embedded in this one as evidence that its writer equivocated.
     pub(super) fn quoted(&self) -> Option<&Self> {
         self.0.quoted.as_ref()
     }
@@ -534,7 +542,8 @@ impl SignedChange {
         u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
     }
 
-    /// Returns the signed head to keep when this change is evicted.
+    /// Returns this change's dot, body hash and signature, which are kept as proof when the change
+    /// is evicted.
     pub(super) fn signed_head(&self) -> SignedHead {
         let signature = self.signature().clone();
         SignedHead { dot: self.dot, body: ByteArray::new(self.0.hash), signature }
@@ -544,7 +553,7 @@ impl SignedChange {
         self.0.signature.get().expect("it is signed before anybody gets its bytes")
     }
 
-    /// Returns whether both are the same change, even if one is abridged.
+    /// Returns whether both are the same change, even if one copy omits superseded values.
     pub(super) fn is_same_change(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.dot == other.dot && self.hash() == other.hash()
     }
@@ -582,9 +591,10 @@ impl SignedChange {
     }
 }
 
-/// Returns the encoded size of a change without an audit path.
+/// Returns the encoded size of a change in bytes, without the signature's Merkle audit path.
 fn size(body: &[u8], change: &Change) -> u32 {
-    // See "array format family" in the specification of MessagePack, and `weight`.
+    // The size of the array header depends on the number of values. See "array format family" in
+    // the MessagePack specification.
     let head = match change.apart.len() {
         0 => 0,
         1..16 => 1,
@@ -595,10 +605,10 @@ fn size(body: &[u8], change: &Change) -> u32 {
     u32::try_from(size).expect("the bounds of a document are far less")
 }
 
-/// Size of the envelope before the body, without an audit path.
+/// Size of the envelope before the body, in bytes, without the signature's Merkle audit path.
 const HEAD_BYTES: usize = 1 + 2 + SIGNATURE_LEN + 4;
 
-/// Encodes the detached values, in the order of `apart`.
+/// Encodes the large values that follow the body, in the order of their hashes in `change.apart`.
 fn encode_detached_values(change: &Change) -> Vec<Option<ByteBuf>> {
     let value = |(field, apart): (&Field, &DetachedValue)| {
         let mut bytes = Vec::with_capacity(apart.weight + 1);

@@ -22,7 +22,8 @@ pub const COMMIT_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// How long changes wait for the rest of their commit, measured from the most recent arrival.
 pub const HOLD_MAX: Duration = Duration::from_secs(60);
 
-/// Upper limit on that wait, measured from the arrival of the commit's first change.
+/// Maximum total time that changes wait for the rest of their commit, measured from the arrival of
+/// the commit's first change.
 pub(super) const HOLD_TOTAL_MAX: Duration = Duration::from_secs(600);
 
 /// The inclusive range of a writer's sequence numbers that form one commit.

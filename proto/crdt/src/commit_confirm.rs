@@ -1,4 +1,5 @@
-//! Expiry of a replica's trials (confirmed commits).
+//! Expiry of a replica's trials: changes that revert automatically unless they are confirmed in
+//! time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -177,7 +178,8 @@ mod tests {
         assert_eq!(fields, [field(0)].into());
     }
 
-    /// A write that is concurrent with a trial is its sibling, and wins once the trial expires.
+    /// A write that is concurrent with a trial (a change that reverts unless confirmed) conflicts
+    /// with it at first, and wins once the trial expires.
     #[test]
     fn expired_trial_causes_no_conflict() {
         let (mut a, mut b) = (replica(0), replica(1));
@@ -211,7 +213,8 @@ mod tests {
         assert_eq!(value(&node), Some(json!(1)));
     }
 
-    /// The second trial has seen both the first trial and a write that is concurrent with it.
+    /// A second trial overwrites both the first trial and a permanent write that conflicts with it.
+    /// On expiry, the field must revert to the permanent write.
     #[test]
     fn trial_on_a_conflict_reverts_to_the_permanent_write() {
         let (mut a, mut b) = (replica(0), replica(1));

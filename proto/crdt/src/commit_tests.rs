@@ -1,5 +1,5 @@
-//! Tests that the changes of one commit are notified together, and that a write supersedes what it
-//! saw regardless of clocks.
+//! Tests that watchers are notified of all changes of a commit together, and that a write
+//! supersedes the changes that its writer had seen, regardless of clocks.
 
 use peerage_types::time::Hlc;
 use serde_json::json;
@@ -170,8 +170,9 @@ fn merged_concurrent_edit_changes_the_tag() {
     assert_eq!(there.document(&path()).unwrap().tag(), here.document(&path()).unwrap().tag());
 }
 
-/// Re-signs a change with a time no later than the changes that it saw. This version never writes
-/// such a change, but a receiver must follow its causal context.
+/// Re-signs a change with the earlier time `at`, so that it appears no newer than the changes that
+/// it supersedes. The agent never writes such a change, but a receiver must still order it by its
+/// causal context.
 fn backdate(change: &SignedChange, at: u64, by: &Keypair) -> SignedChange {
     SignedChange::sign(Change { at: Hlc::at(at), ..Change::clone(change) }, by)
 }

@@ -55,8 +55,8 @@ impl Replica {
         let documents = self.documents.iter().filter(|(path, _)| differs[bucket_of(path)]);
         let kept = documents.flat_map(|(_, document)| document.history());
         let kept = kept.filter(|(_, counts)| *counts).map(|(change, _)| change);
-        // After an equivocation, a bucket may differ because the peer has a change with the same
-        // dot in another bucket.
+        // If any bucket differs, also send all changes of nodes that equivocated. The peer's change
+        // with the same dot can be in a different document, and so in a different bucket.
         let twice = self.equivocators.keys().filter(|_| differs.contains(&true));
         let twice = twice.flat_map(|node| self.signed_by(*node));
         let mut changes: Vec<SignedChange> = kept

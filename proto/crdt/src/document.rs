@@ -36,7 +36,8 @@ use super::vector::{Dot, Writer, digest};
 pub use commit_confirm::{ActiveTrial, TrialMode};
 pub use undo::UndoPlan;
 
-/// Maximum number of fields whose siblings a removal references, if it cannot reference all.
+/// Maximum number of fields that a document removal lists in its causal context, when the full
+/// context would be too large.
 const REMOVAL_FIELDS_MAX: usize = REFERENCES_MAX / 2;
 
 /// How writes to one field are merged.
@@ -49,10 +50,10 @@ enum MergePolicy {
     Terminal,
 }
 
-/// The terminal fields that end a membership, an invitation or any other system record.
+/// The write-once fields that end a membership, an invitation or any other system record.
 pub(super) const ENDING_FIELDS: [&str; 2] = ["removed", "revoked"];
 
-/// The other terminal fields of a member record.
+/// The write-once fields of a member record, in addition to [`ENDING_FIELDS`].
 const MEMBER_FIELDS: [&str; 4] = ["admitted", "again", QUOTED_FIELD, EQUIVOCATION_FIELD];
 
 /// Returns whether a field of this document is terminal (write-once).
@@ -108,10 +109,12 @@ impl Evictable {
 #[derive(Debug, Clone, Default)]
 pub struct Document {
     fields: SmallMap<Field, Register>,
-    /// Removals that no other change has seen. They conflict with any live field.
+    /// Removals of this document that no later change has acknowledged in its causal context. Such
+    /// a removal conflicts with any live field.
     removals: LazyRegister,
-    /// Removals that no other removal has replaced. They are the only record of what they
-    /// superseded, whatever was written since, and they hide concurrent writes that are not newer.
+    /// Removals of this document that no later removal has replaced. They are kept even after new
+    /// writes, because they are the only record of what they deleted. They also hide concurrent
+    /// writes that are not newer.
     tombstones: LazyRegister,
     /// All stored changes, in stamp order.
     history: SmallMap<Stamp, TrackedChange>,
@@ -124,9 +127,10 @@ pub struct Document {
     tag: u64,
     /// The fields that have a conflict.
     contested: SmallMap<Field, ()>,
-    /// Whether any register may reference changes that have not arrived.
+    /// Whether a register might reference changes that have not arrived yet.
     has_unresolved: bool,
-    /// Whether any change to this document has ever been a trial.
+    /// Whether any change to this document has ever been a trial (a change that reverts unless
+    /// confirmed).
     has_trials: bool,
     /// Number of live fields.
     live_fields: u32,
@@ -217,8 +221,8 @@ impl Document {
             && registers().any(|register| register.has_unresolved_references_to(writer))
     }
 
-    /// Accepts the references to each writer up to the sequence number to which all of its changes
-    /// have arrived.
+    /// Resolves the causal references that were waiting for missing changes. `known` returns the
+    /// sequence number up to which all of a writer's changes have arrived.
     pub(super) fn resolve_references(&mut self, known: &dyn Fn(&Writer) -> u64) {
         if !mem::take(&mut self.has_unresolved) {
             return;
@@ -273,7 +277,8 @@ impl Document {
         }
     }
 
-    /// Adds a change to the history, before it becomes a sibling in any register.
+    /// Adds a change to the history. It counts as superseded until a register accepts it as a
+    /// current value.
     fn add_to_history(&mut self, change: SignedChange) {
         self.has_trials |= change.trial.is_some();
         let (stamp, kept) = (change.stamp(), TrackedChange::new(change));
@@ -345,8 +350,8 @@ impl Document {
         gone.iter().map(freed).sum()
     }
 
-    /// Returns whether `change` has seen all siblings of the fields that it touches, or of all
-    /// fields if it is a removal.
+    /// Returns whether the causal context of `change` covers all current writes to the fields that
+    /// it touches. For a removal, all fields are checked.
     pub(super) fn was_seen_by(&self, change: &Change) -> bool {
         let saw = |field: &Field| {
             let seen = || change.based_on.get(field).into_iter().flatten();
@@ -417,8 +422,9 @@ impl Document {
         Some((self.effective_value(change, field)?, change))
     }
 
-    /// Returns the change that determines a field's value: the newest sibling that no removal
-    /// hides. An expired trial wins only if no other sibling does.
+    /// Returns the change that determines a field's value: the newest of its concurrent writes that
+    /// no document removal hides. An expired trial (unconfirmed change) wins only if there is no
+    /// other candidate.
     fn winning_change<'a>(
         &self,
         field: &Field,
@@ -464,8 +470,8 @@ impl Document {
         self.fields.get(field).map(Register::siblings).into_iter().flatten()
     }
 
-    /// Returns the changes that set a terminal field and survive only as quotations in equivocation
-    /// evidence.
+    /// Returns the changes that set the write-once `field` and that exist only as copies embedded
+    /// in equivocation evidence.
     pub fn quoted_changes<'d>(&'d self, field: &'d str) -> impl Iterator<Item = &'d SignedChange> {
         let sets = move |change: &&SignedChange| {
             change
@@ -498,7 +504,8 @@ impl Document {
         change.touched_fields().any(decides) || (change.remove && removes())
     }
 
-    /// Rebuilds the document without one of its changes. See [`merge`](Self::merge) for `known`.
+    /// Rebuilds the document without the change `dot`. `known` returns the sequence number up to
+    /// which all of a writer's changes have arrived.
     pub(super) fn without_change(&self, dot: &Dot, known: &dyn Fn(&Writer) -> u64) -> Self {
         let mut document = Self::default();
         for kept in self.history.values().filter(|kept| kept.change.dot != *dot) {
@@ -552,8 +559,8 @@ impl Document {
         self.history.values().map(|kept| (&kept.change, kept.role() != Role::History))
     }
 
-    /// Returns the causal context for a write to `fields`: the changes that it must reference for
-    /// each.
+    /// Returns the causal context for a write to `fields`: for each field, the dots of the changes
+    /// that the write supersedes.
     pub(super) fn causal_context<'a>(
         &self,
         fields: impl Iterator<Item = &'a Field>,
@@ -567,11 +574,12 @@ impl Document {
         held.collect()
     }
 
-    /// Returns the fields that a removal supersedes, normally all that were ever touched.
+    /// Returns the fields that a removal of this document lists in its causal context: normally
+    /// every field that was ever written.
     ///
-    /// If the removal references only siblings, returns as many as fit of the fields that have or
-    /// would have a value. The removal is newer and so hides the remaining fields too, but
-    /// conflicts with them.
+    /// With a reduced scope, returns only fields that have a value or can get one back, up to
+    /// [`REMOVAL_FIELDS_MAX`]. The removal is newer and so hides the unlisted fields too, but is
+    /// reported as conflicting with them.
     pub(super) fn touched_fields(&self, extent: ContextScope) -> impl Iterator<Item = &Field> {
         let is_all = extent == ContextScope::All;
         let sets = move |field: &Field, register: &Register| {
@@ -590,8 +598,8 @@ impl Document {
         self.removals.causal_context(known, extent)
     }
 
-    /// Returns the removals that a new removal replaces: those merged here, and those that they
-    /// replaced.
+    /// Returns the dots of the earlier removals that a new removal replaces. These are the removals
+    /// merged into this document, plus any that they had replaced.
     pub(super) fn removals_to_replace(
         &self,
         known: &dyn Fn(&Writer) -> u64,
@@ -603,7 +611,8 @@ impl Document {
     /// Returns whether writing `value` to `field` would neither change it nor resolve a conflict.
     pub(super) fn is_noop_write(&self, field: &Field, value: Option<&Value>) -> bool {
         let siblings = self.fields.get(field).map(Register::siblings).unwrap_or_default();
-        // Rewriting the value of a trial confirms it, so it is not a no-op.
+        // Writing the same value again confirms a pending trial (a change that would otherwise
+        // revert), so it is not a no-op.
         if siblings.iter().any(|change| change.trial.is_some() && !self.is_expired_trial(change)) {
             return false;
         }
@@ -652,7 +661,7 @@ impl Document {
         let removal = |change: &SignedChange| ConflictSide { value: None, change: change.clone() };
         let winner = match self.winning_change(field, register) {
             Some(speaker) => side(speaker),
-            // A concurrent removal hides all of these writes.
+            // No write wins, because a concurrent removal of the document hides them all.
             None => removal(hidden?),
         };
         let others =
@@ -713,7 +722,9 @@ impl Document {
                 .retain(|field| !change.set.contains_key(*field) && !change.unset.contains(*field));
             unknown.extend(change.omitted_fields());
         }
-        // An evicted change that no past change had seen may have been the latest at that time.
+        // A field is also unknown if a later change references an evicted change that none of the
+        // `past` changes superseded. The evicted change might have held the field's value at that
+        // time.
         let is_accounted_for = |field: &Field, dot: &Dot| {
             let mut seen = past.iter().filter_map(|change| change.based_on.get(field)).flatten();
             known.contains(dot) || seen.any(|seen| seen.covers(dot))

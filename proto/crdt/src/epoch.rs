@@ -1,7 +1,8 @@
-//! Decryption of sealed values with the epoch keys that the replica holds.
+//! Decryption of encrypted field values with the epoch keys that the replica holds. An epoch is one
+//! generation of the cluster's encryption key.
 //!
-//! An epoch is the document `@epoch/<id>`. It has one field `key:<node id>` for each node that the
-//! key was wrapped for. `peerage_cluster::secrets` decides which nodes those are.
+//! Each epoch is stored as the document `@epoch/<id>`. It has one field `key:<node id>` for each
+//! node that the key was wrapped for. `peerage_cluster::secrets` decides which nodes those are.
 
 use peerage_types::id::NodeId;
 use peerage_types::sealing::{EpochId, EpochKey, SecretLocation, epoch_of};
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 use crate::{Document, Field, Path, Replica};
 
-/// The path prefix of epochs.
+/// The path prefix of the documents that store the encryption key of each epoch (key generation).
 pub const ROOT: &str = "@epoch/";
 
 /// The name prefix of the fields that hold a wrapped key.

@@ -22,9 +22,10 @@ impl Replica {
         self.change(dot).map(|change| change.hash()).or_else(|| Some(tally()?.hash()))
     }
 
-    /// Flags the writer as an equivocator if `change` breaks the hash chain with its neighbours,
-    /// which means that other nodes have a different change with one of these dots. Also records
-    /// any equivocation proof that the change carries.
+    /// Marks the writer of `change` as an equivocator if the change does not fit the hash chain of
+    /// that writer's previous and next changes. A broken chain means that the writer signed two
+    /// different changes with one sequence number. Also records any equivocation proof that the
+    /// change carries.
     pub(super) fn detect_equivocation(&mut self, change: &SignedChange) {
         if let Some((proof, _)) = change.equivocating_heads() {
             self.equivocators.entry(proof.dot.writer.node).or_insert(proof.dot.seq);
@@ -62,7 +63,8 @@ impl Replica {
             self.update_indexes(&held.path);
             outputs = self.accept(change, false, now);
             outputs.testimony.extend(preserving_edit(&held).map(|edit| (held.path.clone(), edit)));
-            // Views are rebuilt only for records that are notified.
+            // Notify watchers about the dropped change's system record too, because derived views
+            // are rebuilt only on notification.
             outputs.notify.extend(Some(held).filter(|held| held.path.is_reserved()));
         }
         outputs.testimony.extend(proof);

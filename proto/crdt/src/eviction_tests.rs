@@ -43,9 +43,9 @@ fn catch_up(late: &mut Replica, from: &Replica) {
     late.committed(&outputs.commit);
 }
 
-/// Three sequential writes go to one field, and a node evicts the middle one. Neither a peer that
-/// has only the first write, nor the node itself after a restart, may treat the third write as
-/// concurrent with the first.
+/// Three sequential writes go to one field, and a node evicts the middle one. The third write must
+/// not appear to conflict with the first, either on a peer that had only the first write or on the
+/// node itself after a restart.
 #[test]
 fn evicted_middle_write_causes_no_conflict() {
     let both = Edit { set: [(field(0), json!(1)), (field(1), json!(1))].into(), ..Edit::default() };
@@ -76,7 +76,8 @@ fn evicted_middle_write_causes_no_conflict() {
     }
 }
 
-/// The same scenario with two concurrent removals, of which the earlier is evicted.
+/// Two nodes remove a document concurrently, and a third evicts the earlier removal. A lagging node
+/// that syncs from the third must not see a false conflict.
 #[test]
 fn evicted_removal_causes_no_conflict() {
     let remove = || Edit { remove: true, ..Edit::default() };
@@ -95,9 +96,9 @@ fn evicted_removal_causes_no_conflict() {
     assert_eq!(late.conflicts().count(), 0);
 }
 
-/// A node misses a removal, receives a later write that has seen it, and then removes the document
-/// too. If its removal replaced the first without referencing what that one superseded, the
-/// superseded write would reappear as a conflict.
+/// A node misses a document's removal, receives a write made after that removal, and then removes
+/// the document itself. The new removal must not replace the missed one, or the write that the
+/// missed removal deleted would reappear as a conflict.
 #[test]
 fn removal_does_not_replace_an_unreceived_removal() {
     let remove = || Edit { remove: true, ..Edit::default() };
@@ -116,8 +117,9 @@ fn removal_does_not_replace_an_unreceived_removal() {
     assert_eq!(late.conflicts().count(), 0);
 }
 
-/// A write makes an old change evictable. A sync before the commit must still send the old change,
-/// because its vector covers that change and the new one cannot be sent yet.
+/// A new write makes the previous change evictable. Until the new write is durable, a sync must
+/// still send the previous change, because the sender's version vector claims that change and the
+/// new one cannot be sent yet.
 #[test]
 fn change_is_synced_until_its_successor_is_durable() {
     let mut node = replica_without_history(0);
@@ -133,8 +135,9 @@ fn change_is_synced_until_its_successor_is_durable() {
     assert!(node.bytes() < before, "an evicted change frees its space");
 }
 
-/// A node receives a change whose predecessor was lost with its writer. The version vector does not
-/// show which nodes have such a change, so the digest must.
+/// A node receives a writer's second change, but the first was lost. The version vector stops at
+/// the gap and so does not show the second change. The digest must differ from that of a node
+/// without it.
 #[test]
 fn change_after_a_gap_affects_the_digest() {
     let mut lost = replica(0);
@@ -199,7 +202,8 @@ fn write_after_gc_is_visible_once_round_is_applied() {
     assert_eq!(y.conflicts().count(), 0);
 }
 
-/// A rolled-back disk contains settings that the others have removed and garbage-collected.
+/// A node's disk is rolled back to a state with a document that the other nodes have since removed
+/// and garbage-collected. A resync must not bring the document back.
 #[test]
 fn resync_does_not_resurrect_collected_documents() {
     let (mut x, mut y) = (replica(0), replica(1));
@@ -228,8 +232,8 @@ fn resync_does_not_resurrect_collected_documents() {
     assert_eq!(x.digest(), back.digest());
 }
 
-/// If a change referenced its field's entire history, it would grow by 54 bytes with every agent
-/// start.
+/// Each agent start creates a new writer. If a change referenced every earlier writer of its field,
+/// it would grow by 54 bytes per start, so references below the GC watermark must be dropped.
 #[test]
 fn write_omits_references_below_the_watermark() {
     let mut node = replica(0);

@@ -16,20 +16,24 @@ use super::path::Path;
 use super::vector::{Dot, VersionVector, Writer, hash};
 use super::{Outputs, Replica, StoreOp};
 
-/// Maximum number of changes that a writer may have after a sequence gap and still be closed.
+/// Maximum number of changes that can follow a gap in a writer's sequence numbers. A GC round does
+/// not close (retire) a writer that has more.
 const AFTER_GAP_MAX: usize = 256;
 
-/// Maximum total number of such changes in one proposal.
+/// Maximum number of changes that follow a sequence gap, summed over all writers that one GC
+/// proposal closes.
 const AFTER_GAP_TOTAL_MAX: usize = 8192;
 
-/// The membership view that decides which writers a GC round may close.
+/// The cluster membership as this node sees it. It decides who must acknowledge a GC round and
+/// which inactive writers the round can retire.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     /// The current members. All of them must acknowledge the round.
     pub current: BTreeSet<NodeId>,
     /// Former members.
     pub ended: BTreeSet<NodeId>,
-    /// Removed nodes that may still refute their removal, which requires them to write again.
+    /// Removed nodes that still have time to dispute their removal. Disputing requires a write, so
+    /// their writers must stay open.
     pub objecting: BTreeSet<NodeId>,
 }
 
@@ -46,7 +50,7 @@ pub enum GcRejection {
     /// The member's durable state differs. Anti-entropy resolves this.
     #[serde(rename = "differs")]
     Differs,
-    /// The member is still using this writer.
+    /// The proposal would close this writer, but the member is still writing with it.
     #[serde(rename = "writes")]
     Writes(Writer),
     /// The member has a different view of the membership.
@@ -55,7 +59,7 @@ pub enum GcRejection {
 }
 
 impl Replica {
-    /// Returns the current GC watermark, which may not be durable yet.
+    /// Returns the current GC watermark, including rounds that are not on disk yet.
     pub fn gc_watermark(&self) -> &GcWatermark {
         &self.watermark
     }
@@ -70,8 +74,9 @@ impl Replica {
         self.stored_watermark.clone()
     }
 
-    /// Returns a counter of the GC rounds that this process has acknowledged or applied. A snapshot
-    /// of this node taken at a lower count may lack changes that the members rely on.
+    /// Returns how many GC rounds this process has acknowledged or applied. Used to detect a stale
+    /// snapshot: one taken at a lower count might lack changes that this node has since confirmed
+    /// having.
     pub fn gc_round_count(&self) -> u64 {
         self.gc_rounds
     }
@@ -123,10 +128,11 @@ impl Replica {
         (!cut.closes.is_empty() || !cut.forgets.is_empty()).then_some(cut)
     }
 
-    /// Returns the writers that appear to be inactive: all writers of former members, and all but
-    /// the latest writer of each current member. For a node without a member record, only writers
-    /// with no write within `lately` (Unix milliseconds) qualify; a record that is still in transit
-    /// would arrive much sooner.
+    /// Returns the writers that appear inactive and can be closed by a GC round: all writers of
+    /// former members, and all but the latest writer of each current member.
+    ///
+    /// A node without a member record might be new, with its record still in transit. Its writers
+    /// qualify only if their last write is outside `lately` (Unix milliseconds).
     fn closable_writers(
         &self,
         members: &Membership,
@@ -172,8 +178,9 @@ impl Replica {
         fitting.take(self.watermark.closing_capacity()).collect()
     }
 
-    /// Summarizes a writer's changes for closing. Returns `None` if some are not durable yet, or if
-    /// too many follow a sequence gap.
+    /// Returns the sequence numbers of a writer's changes, as listed in a GC proposal that closes
+    /// the writer. Returns `None` if some changes are not durable yet, or if too many follow a
+    /// sequence gap.
     fn closing_summary(&self, writer: Writer) -> Option<ClosedWriter> {
         let all = Dot { writer, seq: 0 }..=Dot { writer, seq: u64::MAX };
         if self.undurable.range(all).next().is_some() {
@@ -287,7 +294,8 @@ impl Replica {
             self.drop_tombstone(dot, &mut outputs);
         }
         self.trim_stable_state();
-        // Superseded changes after a sequence gap have now become evictable.
+        // Closing a writer also makes its superseded changes after a sequence gap evictable, so
+        // enforce the quota again.
         self.evict_over_quota(&mut outputs.commit);
         outputs.commit.ops.push(StoreOp::Cut(Arc::new(agreed.clone())));
         Some(outputs)

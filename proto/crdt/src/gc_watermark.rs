@@ -6,26 +6,23 @@
 //! periodically agree on a causally stable cut (Baquero, Almeida and Shoker, "Making
 //! Operation-Based CRDTs Operation-Based", 2014, without its clocks). One member sends a
 //! [`GcProposal`], and each member that has all of it on disk signs an acknowledgement
-//! ([`Replica::ack_gc`]). Once all have signed, each applies the round to its [`GcWatermark`]
-//! ([`Replica::apply_gc`]):
+//! ([`ack_gc`](super::Replica::ack_gc)). Once all have signed, each applies the round to its
+//! [`GcWatermark`] ([`apply_gc`](super::Replica::apply_gc)).
 //!
-//! - An inactive writer is *closed*: apart from its changes, only an 8-byte hash of it remains.
-//! - Writes stop referencing what a change below the watermark has superseded (`Document::trim_causal_context`).
-//! - Tombstones are dropped, together with the changes that they superseded.
+//! A round has three effects. Inactive writers are *closed*: apart from their changes, only an
+//! 8-byte hash of each remains. Writes stop referencing changes that were superseded below the
+//! watermark (`Document::trim_causal_context`). Tombstones are dropped, together with the changes
+//! that they superseded.
 //!
 //! Rounds commute, because what all members have acknowledged stays true. Two concurrent proposals
-//! may therefore both succeed, in either order. A watermark is identified by the XOR of its rounds'
+//! can therefore both succeed, in either order. A watermark is identified by the XOR of its rounds'
 //! hashes, which is order-independent.
 //!
 //! Two replicas exchange changes only while they have the same watermark. A member that missed the
 //! end of a round is sent the round and applies it. A node can lack changes below the watermark if
 //! its disk was rolled back or damaged, or if it was admitted by a member that did not have them
-//! yet. It then *resyncs* ([`Replica::resync_from`]): it atomically adopts a member's full snapshot,
-//! and adds the changes that only it has.
-//!
-//! [`Replica::ack_gc`]: super::Replica::ack_gc
-//! [`Replica::apply_gc`]: super::Replica::apply_gc
-//! [`Replica::resync_from`]: super::Replica::resync_from
+//! yet. It then *resyncs* ([`resync_from`](super::Replica::resync_from)): it atomically adopts a
+//! member's full snapshot, and adds the changes that only it has.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +38,7 @@ use super::vector::{Dot, VersionVector, Writer, hash};
 /// Number of recent GC rounds that a watermark keeps for members that missed one.
 pub const RECENT_ROUNDS_MAX: usize = 3;
 
-/// Maximum number of writers closed in one GC round.
+/// Maximum number of inactive writers that one GC round closes (removes from the version vector).
 pub const CLOSED_MAX: usize = 1024;
 
 /// Maximum number of tombstones dropped in one GC round.
@@ -51,14 +48,16 @@ pub const TOMBSTONES_MAX: usize = 1024;
 /// watermark's recent rounds fit in one sync frame.
 pub const CERTIFICATE_BYTES_MAX: usize = 500 * 1024;
 
-/// Maximum number of open writers in the vector of one GC proposal.
+/// Maximum number of version vector entries in one GC proposal. Each entry is for a writer that
+/// stays active.
 pub(super) const OPEN_WRITERS_MAX: usize = 3500;
 
-/// Maximum size of an encoded watermark. It fits about 400,000 closed writers, which is eight years
-/// of weekly restarts of 1,000 nodes.
+/// Maximum size of an encoded GC watermark, in bytes. It fits the hashes of about 400,000 retired
+/// writers. Each agent restart retires one, so that is eight years of weekly restarts of 1,000
+/// nodes.
 pub const WATERMARK_BYTES_MAX: usize = 4_000_000;
 
-/// Maximum total number of closed writers in a watermark.
+/// Maximum total number of closed (retired) writers that a GC watermark records.
 const CLOSED_TOTAL_MAX: usize = 300_000;
 
 /// The version of a GC watermark: its number of rounds and its ID.
@@ -72,17 +71,18 @@ pub struct GcVersion {
     pub id: u64,
 }
 
-/// An inactive writer to be closed, with the sequence numbers of its changes.
+/// An inactive writer that a GC round closes (removes from the version vector), with the sequence
+/// numbers of its changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosedWriter {
     /// The writer.
     #[serde(rename = "w")]
     pub writer: Writer,
-    /// The sequence number up to which all of its changes were seen.
+    /// The sequence number up to which all of the writer's changes were received, without gaps.
     #[serde(rename = "q")]
     pub seen: u64,
-    /// The sequence numbers of its changes after a gap. The changes in the gap were lost with the
-    /// writer.
+    /// The sequence numbers of the writer's changes that were received after a gap. The changes in
+    /// the gap were lost when the writer stopped.
     #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
     pub beyond: Vec<u64>,
 }
@@ -93,13 +93,15 @@ pub struct GcProposal {
     /// The ID of the watermark that the proposal builds on.
     #[serde(rename = "a")]
     pub after: u64,
-    /// The changes of open writers that every member has on disk.
+    /// For each writer that stays active, the sequence number up to which every member has its
+    /// changes on disk.
     #[serde(rename = "v")]
     pub vector: VersionVector,
-    /// The writers to close.
+    /// The inactive writers that this round closes (removes from the version vector).
     #[serde(rename = "c", default)]
     pub closes: Vec<ClosedWriter>,
-    /// The tombstones to drop. Each only deletes a field or a document, and nothing supersedes it.
+    /// The dots of the tombstones that this round drops. A tombstone is a change that only deletes
+    /// a field or a document.
     #[serde(rename = "f", default)]
     pub forgets: Vec<Dot>,
     /// The members that must acknowledge, as a [`Membership::fingerprint`](super::Membership::fingerprint).
@@ -146,8 +148,9 @@ pub struct GcCertificate {
 }
 
 impl GcCertificate {
-    /// Returns whether all required members have signed. In addition, this node must be a signer
-    /// or, if it was admitted later, all other members that it knows must be signers.
+    /// Returns whether every member that the proposal requires has signed it. To rule out a made-up
+    /// member set, `me` must be among the signers, or else (if `me` was admitted after the round)
+    /// all of `others` must be.
     pub fn is_unanimous<'a>(
         &self,
         me: &NodeId,
@@ -184,10 +187,11 @@ impl GcCertificate {
 pub struct GcWatermark {
     #[serde(rename = "m")]
     mark: GcVersion,
-    /// The changes of open writers that every member has.
+    /// For each active writer, the sequence number up to which every member has its changes.
     #[serde(rename = "v")]
     vector: VersionVector,
-    /// The closed writers, each as its [`Writer::fingerprint`].
+    /// The [`Writer::fingerprint`] of each closed writer: an inactive writer whose changes every
+    /// member has.
     #[serde(rename = "c")]
     closed: BTreeSet<u64>,
     /// The most recent rounds, oldest first. Invariant: at most [`RECENT_ROUNDS_MAX`], because
@@ -207,7 +211,8 @@ impl GcWatermark {
         self.vector.covers(dot) || self.has_closed(&dot.writer)
     }
 
-    /// Returns whether a writer is closed.
+    /// Returns whether a GC round has closed `writer`, meaning that it is inactive and every member
+    /// has all of its changes.
     pub fn has_closed(&self, writer: &Writer) -> bool {
         !self.closed.is_empty() && self.closed.contains(&writer.fingerprint())
     }
@@ -217,7 +222,8 @@ impl GcWatermark {
         self.closed.len()
     }
 
-    /// Returns how many writers the next round may close.
+    /// Returns the maximum number of writers that the next GC round can close without exceeding the
+    /// limits.
     pub(super) fn closing_capacity(&self) -> usize {
         CLOSED_TOTAL_MAX.saturating_sub(self.closed.len()).min(CLOSED_MAX)
     }
@@ -325,7 +331,8 @@ mod tests {
         assert_eq!(GcCertificate::decode(&one.encode()).unwrap(), one);
     }
 
-    /// With 32 recent rounds, the subset search would take minutes.
+    /// Decoding must limit the number of recent rounds, because `descends_from` tries every subset
+    /// of them. With 32 rounds, that would take minutes.
     #[test]
     fn watermark_with_too_many_rounds_is_rejected() {
         let mut floor = GcWatermark {

@@ -61,8 +61,8 @@ fn duplicate_timestamp_cannot_undo_a_removal() {
     }
 }
 
-/// Deleting a member's record or admission would expel it without a removal, which needs the votes
-/// of more than one member.
+/// A change must not delete a member's record or its admission. That would expel the member while
+/// bypassing the removal procedure, which needs the votes of several members.
 #[test]
 fn member_record_cannot_be_deleted() {
     let at: Path = "@member/x".parse().unwrap();
@@ -81,7 +81,8 @@ fn member_record_cannot_be_deleted() {
     }
 }
 
-/// Every write to a terminal field is kept, so no node can override another's vote.
+/// Every write to the write-once `removed` field is kept, so no node can override another node's
+/// vote to remove a member.
 #[test]
 fn every_removal_vote_is_kept() {
     let at: Path = "@member/x".parse().unwrap();
@@ -120,8 +121,8 @@ fn vector_entries_need_the_writers_signature() {
     assert_eq!(value(&node), Some(&json!(2)));
 }
 
-/// A change may reference only what its writer has seen. One that references future changes of
-/// other nodes must not suppress their later writes.
+/// A malicious change claims to supersede changes that another node has not written yet. It must
+/// not suppress that node's later writes.
 #[test]
 fn change_cannot_supersede_its_successors() {
     let (mut honest, mut m) = (replica(1), replica(M));
@@ -188,8 +189,8 @@ fn write_after_huge_causal_context_is_accepted() {
     assert_eq!(value(&node), Some(&json!(9)));
 }
 
-/// A write cannot reference all of these siblings without exceeding the limit, but the document
-/// must stay writable.
+/// A document has so many concurrent writes that a new write cannot list them all without exceeding
+/// the reference limit. The document must stay writable.
 #[test]
 fn document_with_many_siblings_stays_writable() {
     let fields = || (0..2_000).map(|n| format!("f{n}").parse::<Field>().unwrap());
@@ -255,8 +256,9 @@ fn converged_nodes_do_not_resend_equivocators_changes() {
     assert!(here.differing_changes(&there.bucket_fingerprints(5), 5, there.vector()).is_empty());
 }
 
-/// Only one of the two changes supersedes an honest value, so they differ in effect even after both
-/// are superseded.
+/// A malicious writer signs two changes with the same dot, and only one of them overwrites an
+/// honest node's value. Replicas must converge even after a later write has superseded both
+/// changes.
 #[test]
 fn superseded_equivocation_still_converges() {
     let both = [(field(0), json!(1)), (field(1), json!(1))].into();
@@ -356,7 +358,8 @@ fn forged_future_context_does_not_win_forever() {
         });
         receive(&mut honest, &claim);
         receive(&mut node, &claim);
-        // The agent draws a new incarnation for each write, and uses it if it needs a new writer.
+        // Like the agent, pass a fresh incarnation with each write. The replica uses it only if it
+        // needs a new writer ID.
         let written = honest.write(&path(), set(0, 2), actor(), 100 + claimed, now(5000));
         let (written, outputs) = written.unwrap();
         honest.committed(&outputs.commit);
@@ -367,8 +370,9 @@ fn forged_future_context_does_not_win_forever() {
     }
 }
 
-/// A member gets a peer to acknowledge closing one of its old writers, then writes as that writer.
-/// If this looked like data loss, the peer would resync from whatever it was given.
+/// A malicious member gets a peer to acknowledge a GC round that retires one of its writers, then
+/// writes again as that writer. The peer must not conclude that it has lost data, or it would
+/// resync from a snapshot that the attacker supplies.
 #[test]
 fn extra_changes_after_gc_ack_are_not_data_loss() {
     let (mut honest, mut m) = (replica(1), replica(M));

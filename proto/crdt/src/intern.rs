@@ -37,7 +37,7 @@ impl<T: Clone> InternCache<T> {
         matches: impl Fn(&T) -> bool,
         new: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
-        // The newest value is the most likely match.
+        // Search from newest to oldest, because the newest value is the most likely match.
         let (newer, older) = self.values.split_at(self.oldest);
         if let Some(known) = older.iter().chain(newer).rfind(|value| matches(value)) {
             return Ok(known.clone());

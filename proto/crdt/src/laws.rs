@@ -52,7 +52,7 @@ pub(super) enum Step {
     LearnAll { node: u8 },
 }
 
-/// Like [`steps`], with trials mixed in.
+/// Like [`steps`], but also generates trials (writes that revert unless confirmed).
 pub(super) fn steps_and_trials() -> impl Strategy<Value = Vec<Step>> {
     let trial = (0u8..3, 0u8..3, 0u8..4, any::<bool>())
         .prop_map(|(node, field, value, is_short)| Step::Try { node, field, value, is_short });
@@ -200,7 +200,8 @@ proptest! {
         };
         session(&mut a, &mut b);
         session(&mut b, &mut a);
-        // A third session delivers changes that depended on ones that only the second node had.
+        // Sync from `a` to `b` once more, in case `a` can now pass on changes that depended on ones
+        // that only `b` had.
         session(&mut a, &mut b);
         prop_assert_eq!(render_state(&a), render_state(&b));
         prop_assert_eq!(render_state(&a), render_state(&replica_from_changes(changes)));

@@ -93,16 +93,17 @@ pub struct Limits {
     /// Quota for settings, in bytes. A write is rejected if the live changes would exceed it. If
     /// live changes and history together exceed it, the oldest history is evicted.
     pub total_bytes: usize,
-    /// Separate quota for system records, in bytes. Settings may also exceed `total_bytes` by this
-    /// much for repairs.
+    /// Separate quota for system records (documents whose path starts with `@`), in bytes. A write
+    /// that repairs a setting is also allowed to exceed `total_bytes` by this amount.
     pub reserve_bytes: usize,
     /// Number of superseded changes kept per document regardless of age and size, as long as the
     /// quota allows.
     pub history_changes: usize,
     /// Retention time for superseded changes beyond `history_changes`.
     pub history_age: Duration,
-    /// Size of a document's changes, in bytes, above which those beyond `history_changes` are
-    /// evicted early, oldest first.
+    /// Per-document size limit, in bytes. When a document's changes exceed it, its superseded
+    /// changes are evicted early, oldest first. The newest `history_changes` of them are always
+    /// kept.
     pub history_bytes: usize,
 }
 
@@ -131,8 +132,8 @@ pub enum StoreOp {
     Seen(Writer, u64),
     /// Advance the GC watermark by this agreed GC round.
     Cut(Arc<GcCertificate>),
-    /// Store the signed head of a writer whose latest change was evicted. It proves how many
-    /// changes the writer made.
+    /// Store the signed head (sequence number, body hash and signature) of a writer's latest
+    /// change, which was evicted. The head proves how many changes the writer made.
     Tally(Arc<SignedHead>),
     /// Replace the stored GC watermark.
     Floor(Arc<GcWatermark>),
@@ -144,7 +145,8 @@ pub enum StoreOp {
 pub struct Commit {
     /// The operations to apply atomically. Empty if nothing changed.
     pub ops: Vec<StoreOp>,
-    /// The entries to which the durable version vector advances once the commit is stored.
+    /// The writers and sequence numbers that the durable version vector advances to once this
+    /// commit is stored.
     advances: Vec<(Writer, u64)>,
 }
 
@@ -159,19 +161,20 @@ impl Commit {
 #[derive(Debug, Default)]
 #[must_use = "changes are lost unless committed, and arrive late unless sent"]
 pub struct Outputs {
-    /// Must be stored before the other outputs are acted on. Report success with
-    /// [`Replica::committed`].
+    /// The storage operations, which must be durable before the caller acts on any other output.
+    /// Report success with [`Replica::committed`].
     pub commit: Commit,
     /// Changes to push to peers.
     pub send: Vec<SignedChange>,
     /// New changes, for watchers and for views derived from documents. A change whose commit has
     /// not fully arrived is held back and notified together with the last missing change.
     pub notify: Vec<SignedChange>,
-    /// Trials (confirmed commits) that ended, for watchers.
+    /// Trials (changes that revert unless confirmed) that have just expired. The caller reports
+    /// them to watchers.
     pub ended: Vec<SignedChange>,
-    /// Whether a change was rejected, either because it omits a value that no known change has
-    /// superseded, or because its writer is far over quota ([`Replica::is_flooded_by`]). An honest
-    /// node sends the superseding change first.
+    /// Whether an incoming change was rejected. That happens if its writer is far over quota
+    /// ([`Replica::is_flooded_by`]), or if the sender stripped a value from it that no known change
+    /// has overwritten. An honest sender delivers the overwriting change first.
     pub untaken: bool,
     /// Evidence that a member equivocated (signed two changes with the same dot). This node must
     /// write each entry as a separate commit.
@@ -209,9 +212,11 @@ pub struct Replica {
     unsigned: Vec<SignedChange>,
     /// Stored changes of writers that are not closed.
     log: Log,
-    /// Stored changes of writers that the durable GC watermark has closed. Every member has them.
+    /// Stored changes of closed writers. A writer is closed once the durable GC watermark shows
+    /// that every member has all of its changes.
     stable: BTreeMap<Dot, SignedChange>,
-    /// Boxed because `BTreeMap` nodes are often only half full.
+    /// The documents by path. The values are boxed to save memory, because `BTreeMap` nodes are
+    /// often only half full.
     documents: BTreeMap<Path, Box<Document>>,
     conflicted: BTreeSet<Path>,
     /// Removed settings whose history is still stored.
@@ -222,11 +227,13 @@ pub struct Replica {
     by_node: BTreeMap<NodeId, usize>,
     /// Content fingerprint: the sum of [`Document::fingerprint`] over all documents.
     fingerprint: u64,
-    /// Signed heads of the writers whose latest change was evicted.
+    /// For each writer whose latest change was evicted, the signed hash of that change. It proves
+    /// how many changes the writer made.
     signed_heads: BTreeMap<Writer, Arc<SignedHead>>,
     /// Documents in which a change references changes that have not arrived yet.
     unresolved: BTreeSet<Path>,
-    /// Nodes that equivocated, each with a sequence number that it used twice.
+    /// Nodes that signed two different changes with the same sequence number (equivocation), each
+    /// with that number.
     equivocators: BTreeMap<NodeId, u64>,
     /// Storage used by settings.
     settings: Pool,
@@ -238,13 +245,13 @@ pub struct Replica {
     stored_watermark: Arc<GcWatermark>,
     /// Number of GC rounds that this process has acknowledged or applied.
     gc_rounds: u64,
-    /// Version vector of everything merged, excluding closed writers. Invariant: every change that
-    /// it covers is in the log or superseded.
+    /// Version vector of all merged changes. Writers that the GC watermark fully covers have no
+    /// entry. Invariant: every change that the vector covers is in the log or superseded.
     vector: VersionVector,
     /// The part of the vector that is on disk. Invariant: `vector` dominates it.
     durable: VersionVector,
-    /// The part of the vector that is stored explicitly. The rest is derived from the stored
-    /// changes.
+    /// The version vector entries that are stored on disk as separate records. On load, the other
+    /// entries are derived from the stored changes.
     stored_seen: VersionVector,
     /// Changes that are merged but not yet on disk.
     undurable: BTreeSet<Dot>,
@@ -254,7 +261,7 @@ pub struct Replica {
     held: HoldbackQueue,
     /// The subset of `held` that belongs to system records.
     held_records: BTreeSet<Dot>,
-    /// Deadlines of the pending trials.
+    /// Deadlines of the pending trials (changes that revert unless confirmed).
     trials: TrialDeadlines,
 }
 
@@ -313,8 +320,8 @@ impl Replica {
         for change in changes.into_iter().filter(|c| c.datacenter == datacenter) {
             replica.clock.observe(change.at, now);
             replica.trials.track(&change, now);
-            // Order does not matter: each change is checked against the references of all the
-            // others.
+            // The changes can be loaded in any order, because each is checked against the causal
+            // references of all the others.
             replica.insert_change(change, |document, change, _| {
                 document.merge_without_refresh(change, &|_| 0).0
             });
@@ -343,7 +350,8 @@ impl Replica {
         replica
     }
 
-    /// Adds the stored signed heads of writers whose latest change was evicted.
+    /// Adds the signed heads loaded from disk. A signed head is the signed hash that is kept when a
+    /// writer's latest change is evicted.
     #[must_use]
     pub fn with_signed_heads(mut self, tallies: impl IntoIterator<Item = SignedHead>) -> Self {
         for tally in tallies {
@@ -360,12 +368,13 @@ impl Replica {
         }
     }
 
-    /// Holds back every change whose commit is incomplete, to notify it when the rest arrives.
-    /// After a restart it is unknown which changes were already notified.
+    /// Delays the notification of every change whose multi-document commit has not fully arrived.
+    /// Called on load, because after a restart it is unknown which changes watchers have already
+    /// seen.
     fn hold_incomplete_commits(&mut self, now: Now) {
         for (writer, log) in &self.log {
-            // If the vector covers a change but not its whole commit, the change must be among its
-            // writer's most recent.
+            // Only a writer's most recent changes can belong to an incomplete commit, so the scan
+            // starts one maximum commit length before its vector entry.
             let seen = self.vector.seen(writer);
             let from = seen.saturating_sub(COMMIT_CHANGES_MAX as u64);
             for (seq, change) in log.range(from..) {
@@ -442,14 +451,16 @@ impl Replica {
     /// Returns whether a change omits values that no known change has superseded.
     fn omits_live_values(&self, change: &SignedChange) -> bool {
         let has_superseded = |d: &Document| d.supersedes_omitted_values(change);
-        // System records serve as evidence, so they must never be abridged.
+        // Changes to system records serve as evidence, so they must always keep all of their
+        // values.
         change.omitted_fields().next().is_some()
             && (change.path.is_reserved()
                 || !self.document(&change.path).is_some_and(has_superseded))
     }
 
-    /// Switches to a new incarnation if `change` carries our writer ID but is unknown to us. That
-    /// happens when the host was rolled back to a snapshot that includes memory.
+    /// Stops using the current writer ID if `change` carries that ID although this process does not
+    /// know the change. That happens when the host was rolled back to a snapshot that includes
+    /// memory. The next write starts a new incarnation.
     fn retire_writer_on_rollback(&mut self, change: &SignedChange) {
         if self.writer == Some(change.dot.writer) {
             self.writer = None;
@@ -472,9 +483,9 @@ impl Replica {
             && document.is_none_or(|document| document.would_be_affected_by(change))
     }
 
-    /// Adopts the peer's version vector at the end of an anti-entropy session: any change that it
-    /// covers and the peer did not send is superseded. An entry is accepted only if the writer's
-    /// own signatures prove it.
+    /// Adopts the peer's version vector at the end of an anti-entropy session. Any change that the
+    /// vector covers but the peer did not send counts as superseded. A vector entry is accepted
+    /// only if the writer's own signatures prove it.
     pub fn absorb(&mut self, seen: &ProvenVector) -> Outputs {
         let mut outputs = Outputs::default();
         let is_news = |tally: &&SignedHead| {
@@ -506,7 +517,8 @@ impl Replica {
             }
         }
         self.resolve_references();
-        // Superseded changes that the vector now covers have become evictable.
+        // Advancing the vector can make more superseded changes evictable, so enforce the quota
+        // again.
         self.evict_over_quota(&mut outputs.commit);
         outputs
     }
@@ -521,14 +533,15 @@ impl Replica {
         seen.tallies.len() <= SIGNED_HEADS_PER_SYNC && seen.vector.iter().any(is_unproven)
     }
 
-    /// Releases a writer's held changes whose commits are now complete, for notification.
+    /// Returns the changes of `writer` whose commits have now fully arrived, and removes them from
+    /// the holdback queue so that watchers can be notified.
     fn release_completed(&mut self, writer: Writer) -> Vec<SignedChange> {
         let dots = self.held.take_completed(writer, self.vector.seen(&writer));
         self.collect_released(&dots)
     }
 
-    /// Returns the changes to notify for dots that were just released. Skips changes that were
-    /// superseded and evicted in the meantime.
+    /// Looks up the changes for `dots`, which have just left the holdback queue, so that watchers
+    /// can be notified. Skips changes that were evicted while they waited.
     fn collect_released(&mut self, dots: &[Dot]) -> Vec<SignedChange> {
         for dot in dots {
             self.held_records.remove(dot);
@@ -580,8 +593,8 @@ impl Replica {
         }));
     }
 
-    /// Moves the changes of closed writers out of the log. Every member has them, so they are never
-    /// sent again.
+    /// Moves the changes of writers that the GC watermark fully covers from `log` to `stable`.
+    /// Every member has these changes, so they are never sent again.
     fn retire_closed_writers(&mut self) {
         let floor = self.stored_watermark.clone();
         if floor.version().cuts == 0 {
@@ -610,8 +623,9 @@ impl Replica {
         if !self.undurable.is_empty() {
             changes.retain(|change| !self.undurable.contains(&change.dot));
         }
-        // A peer accepts an abridged change only once it has the changes that superseded the
-        // omitted values. Those are newer, so abridged changes go last, newest first.
+        // A peer accepts an abridged change (one stripped of overwritten values) only after the
+        // newer changes that overwrote those values. So abridged changes are sent last, newest
+        // first.
         changes.sort_by_cached_key(|change| {
             let is_abridged = change.omitted_fields().next().is_some();
             is_abridged.then_some(std::cmp::Reverse(change.stamp()))
@@ -656,7 +670,8 @@ impl Replica {
         self.trials.track(&change, now);
         self.insert_change(change, |document, change, known| document.merge(change, known));
         if self.trials.is_due(now) {
-            // A trial may already have expired when it arrives.
+            // A trial (a change that reverts unless confirmed) can arrive after its deadline, so
+            // expire it now.
             let ended = self.end_trials(now).ended.into_iter();
             outputs.ended.extend(ended.filter(|change| change.dot != dot));
         }
@@ -700,8 +715,8 @@ impl Replica {
         }
     }
 
-    /// Resolves pending references for which all of the writer's changes up to the referenced one
-    /// have now arrived.
+    /// Resolves the causal references that were waiting for missing changes. A reference is
+    /// resolved once all changes of its writer up to the referenced one have arrived.
     fn resolve_references(&mut self) {
         let (vector, floor, documents) = (&self.vector, &self.watermark, &mut self.documents);
         self.unresolved.retain(|path| {
@@ -756,11 +771,13 @@ impl Replica {
         let Some(document) = self.documents.get_mut(path) else { return };
         let before_ms = now.wall_ms.saturating_sub(self.limits.history_age.as_millis() as u64);
         let (history_changes, history_bytes) = match path.as_str().starts_with(Path::CERT_RECORDS) {
-            // Each renewal writes many steps and a certificate chain that are never read again.
+            // Certificate records keep little history, because each renewal writes many progress
+            // updates and a certificate chain that are never read again.
             true => (2, 0),
             false => (self.limits.history_changes, self.limits.history_bytes),
         };
-        // A change beyond the vector must stay, or it would look new if it arrived again.
+        // A change that the version vector does not cover yet must not be evicted, or it would look
+        // new if it arrived again.
         let forgettable = |dot: &Dot| is_seen(&self.vector, &self.watermark, dot);
         let before = document.sizes();
         let forgotten = document.prune(history_changes, before_ms, history_bytes, forgettable);
@@ -768,8 +785,8 @@ impl Replica {
         self.record_evictions(path.is_reserved(), before, after, &forgotten, commit);
     }
 
-    /// Removes a change from the log once its deletion is durable. Until then peers still get the
-    /// old change, because its replacement cannot be sent yet.
+    /// Removes a change from the log. Called only once the deletion is durable: until then the
+    /// superseding change cannot be sent, so peers must still get the old one.
     fn remove_from_log(&mut self, dot: &Dot) {
         let logged = self.log.get_mut(&dot.writer).and_then(|log| log.remove(&dot.seq));
         if let Some(change) = logged.or_else(|| self.stable.remove(dot)) {
@@ -781,7 +798,7 @@ impl Replica {
         }
     }
 
-    /// Replaces a logged change with its abridged copy. As with
+    /// Replaces a logged change with `copy`, which omits its superseded values. As with
     /// [`remove_from_log`](Self::remove_from_log), peers get the full change until the superseding
     /// change is durable.
     fn replace(&mut self, copy: &SignedChange) {
@@ -801,8 +818,9 @@ impl Replica {
     fn account_bytes(&mut self, change: &SignedChange, added: usize, removed: usize) {
         self.bytes = self.bytes + added - removed;
         if change.is_equivocation_evidence() {
-            // Another node can provoke equivocation evidence, and could use it to make the writer
-            // look like a flooder.
+            // Equivocation evidence does not count towards its writer's storage use. Otherwise a
+            // malicious node could equivocate repeatedly to push the honest nodes that report it
+            // over their quota.
             return;
         }
         let node = change.dot.writer.node;
@@ -847,7 +865,8 @@ impl Replica {
         &self.keyring
     }
 
-    /// Returns the version vector of everything merged, excluding closed writers.
+    /// Returns the version vector of all merged changes. Writers that the GC watermark fully covers
+    /// have no entry.
     pub fn vector(&self) -> &VersionVector {
         &self.vector
     }
@@ -866,8 +885,8 @@ impl Replica {
         let mut above = Vec::new();
         for (writer, log) in &self.log {
             let seen = self.durable.seen(writer);
-            // Usually nothing lies beyond the vector, which the end of the log shows without a
-            // search.
+            // Scan the log backwards: usually no change is newer than the vector entry, and the
+            // scan stops immediately.
             let latest = log.keys().rev().take_while(|seq| **seq > seen);
             let dots = latest.map(|seq| Dot { writer: *writer, seq: *seq });
             above.extend(dots.filter(|dot| !self.undurable.contains(dot)));
@@ -883,10 +902,10 @@ impl Replica {
         paths.filter_map(|dot| Some(&self.change(dot)?.path))
     }
 
-    /// Carries the notification state over from `before`, the previous instance of this replica,
-    /// whose last commit failed, so that no change is notified twice. `unnotified` lists the
-    /// changes that `before` had output but that were never delivered. Returns the changes that can
-    /// be notified now.
+    /// Copies the notification state from `before`, the replica instance that this one replaces
+    /// after a failed commit, so that watchers see no change twice. `unnotified` lists the changes
+    /// that `before` queued for watchers but that were never delivered. Returns the changes to
+    /// notify now.
     fn resume_from(&mut self, before: &Self, unnotified: &BTreeSet<Dot>) -> Vec<SignedChange> {
         self.gc_rounds = before.gc_rounds + 1;
         let mut to_notify = Vec::new();
@@ -966,8 +985,8 @@ fn seen_up_to(vector: &VersionVector, floor: &GcWatermark, writer: &Writer) -> u
     if floor.has_closed(writer) { u64::MAX } else { vector.seen(writer) }
 }
 
-/// Maximum number of signed heads verified per sync session. The next session continues with the
-/// rest.
+/// Maximum number of signed heads (proofs of a writer's latest sequence number) verified per sync
+/// session. The next session continues with the rest.
 const SIGNED_HEADS_PER_SYNC: usize = 512;
 
 /// Returns whether all of the writer's changes up to `dot` were seen.

@@ -278,8 +278,8 @@ impl<T: FromStr<Err = NameError>> Visitor<'_> for NameVisitor<T> {
         text.parse().map_err(E::custom)
     }
 
-    // Older versions also accept names encoded as bytes, and all nodes must accept the same
-    // changes.
+    // Names encoded as bytes are accepted because older versions accept them, and all nodes must
+    // agree on which changes are valid.
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<T, E> {
         self.visit_str(str::from_utf8(bytes).map_err(E::custom)?)
     }
@@ -394,7 +394,7 @@ mod tests {
     fn equivalent_names_are_equal() {
         assert_eq!(Path::setting("caf\u{e9}"), Path::setting("cafe\u{301}"));
         assert_eq!(Field::named("\u{212b}"), Field::named("A\u{30a}"));
-        // Two marks in either order.
+        // The order of two combining marks does not matter.
         assert_eq!(Field::named("q\u{323}\u{307}"), Field::named("q\u{307}\u{323}"));
     }
 

@@ -60,7 +60,7 @@ fn superseded_value_of_a_live_change_is_evictable() {
     }
     let before = node.usage().settings;
     assert!(before.history > 400_000, "history uses the spare quota: {before:?}");
-    // Under pressure, as many documents fit in total as if there were no history.
+    // Filling the store evicts the history, so as many documents fit as if there had been none.
     let (all, _) = fill(&mut node);
     assert!(all > 100, "only {all} fit");
     for n in 0..documents {
@@ -94,7 +94,8 @@ fn change_omitting_a_live_value_is_rejected() {
     let outputs = late.merge(robbed.clone(), true, now(2000));
     assert!(outputs.untaken && outputs.commit.is_empty() && outputs.send.is_empty());
     assert!(late.document(&path()).is_none());
-    // The node accepts the abridged change once it has the change that superseded the value.
+    // The node accepts the change without its large value once it has the change that overwrote
+    // that value.
     let second = write(&mut node, &path(), large_and_small_edit(2, 2)).unwrap();
     merge_stored(&mut late, [second, robbed]);
     assert_eq!(render_state(&late), render_state(&node));
@@ -111,7 +112,7 @@ fn omitted_value_is_unknown_in_history() {
     assert_eq!(forgotten(&node, &first), None);
     let outputs = node.compact();
     assert!(matches!(outputs.commit.ops[..], [StoreOp::Put(_)]));
-    // Until the abridged copy is durable, peers get the full change.
+    // Until the copy without the superseded value is durable, peers get the full change.
     assert!(
         node.delta(&VersionVector::default()).0.iter().all(|c| c.omitted_fields().next().is_none())
     );
@@ -185,8 +186,9 @@ fn evicted_value_is_not_mistaken_for_unset() {
     assert_eq!(forgotten(&node, &latest), None);
 }
 
-/// The first change stays because another of its fields is live. Its old value must not be reported
-/// for the period whose changes were evicted.
+/// The first change stays stored because one of its fields is still current, while later changes to
+/// its other field are evicted. A query for a time in that period must report the other field as
+/// unknown, not return its first value.
 #[test]
 fn field_is_unknown_for_times_with_evicted_history() {
     let limits = Limits {
@@ -235,7 +237,8 @@ fn flooding_writer_is_rejected_at_three_times_quota() {
     assert!(!node.merge(change, false, now(2000)).untaken, "all others write as before");
 }
 
-/// A member can admit many nodes, each of which writes just under the whole quota.
+/// A malicious member can spread a flood over many nodes that it admits, each writing less than the
+/// quota. The total must still be capped, and cleanup must still be possible.
 #[test]
 fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
     let (mut node, mut honest) = (small_replica(0), small_replica(1));
@@ -263,8 +266,8 @@ fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
     }
 }
 
-/// System records that a member wrote cannot be deleted, even after its removal, so they must not
-/// use up the whole quota.
+/// A flood of system records must not use up the whole quota, because such records cannot be
+/// deleted, even after their writer is removed from the cluster.
 #[test]
 fn flooded_records_leave_space_for_settings_and_members() {
     let (mut node, mut flood) = (small_replica(0), Replica::new(DC, key(2), Limits::default()));
@@ -358,7 +361,7 @@ fn system_records_have_their_own_quota() {
     }
     let room = node.usage();
     assert!(room.records.total() <= 50_000 && room.settings.total() <= 1_000_000, "{room:?}");
-    // A member can be removed even when that quota is exhausted.
+    // A member can be removed even when the quota for system records is exhausted.
     let refused = (60..1000).find_map(|n| {
         write(&mut node, &parse_path(&format!("@invite/{n}")), say("name", "n")).err()
     });
@@ -462,7 +465,8 @@ fn recompute_sizes(node: &Replica) -> Sizes {
                 sides.filter(|side| side.value.is_some()).any(|s| s.change.dot == change.dot);
             match (shows || contested, holds) {
                 (true, _) => sizes.live += bytes,
-                // A sibling with the same value as the winner is not a conflict, but is still live.
+                // A concurrent write with the same value as the winning write is not a conflict,
+                // but still counts as live.
                 (false, true) if change.set.keys().any(|field| stands(&field)) => {
                     sizes.live += bytes
                 }
@@ -477,7 +481,8 @@ fn recompute_sizes(node: &Replica) -> Sizes {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Holds for any order of changes and sync sessions, and any history quota.
+    /// Replicas converge for any order of changes and sync sessions, however much history the quota
+    /// makes them evict.
     #[test]
     fn eviction_does_not_affect_convergence(
         steps in steps_and_trials(),
@@ -505,7 +510,8 @@ proptest! {
         };
         session(&a, &mut b);
         session(&b, &mut a);
-        // A third session delivers changes that depended on ones that only the second node had.
+        // Sync from `a` to `b` once more, in case `a` can now pass on changes that depended on ones
+        // that only `b` had.
         session(&a, &mut b);
         // A lagging node syncs from a node that has evicted all its history.
         let outputs = b.compact();

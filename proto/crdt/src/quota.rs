@@ -36,8 +36,8 @@ use super::sizes::Sizes;
 use super::vector::Dot;
 use super::{Commit, Outputs, Replica, SignedChange, StoreOp, WriteError, is_seen};
 
-/// Bytes reserved for system records (members, permissions, invitations). The same amount is
-/// available again for repairs when the settings quota is exhausted.
+/// Bytes reserved for system records (members, permissions, invitations). When the settings quota
+/// is exhausted, writes that repair a setting can also exceed it by this amount.
 pub const RESERVE_BYTES: usize = 16_000_000;
 
 /// Quota usage, in percent, at which the nearly-full warning is raised.
@@ -50,8 +50,9 @@ const CLEAR_PERCENT: usize = 90;
 /// rejected.
 const FLOOD_FACTOR: usize = 3;
 
-/// Total usage, as a multiple of the quota, above which changes from all nodes are rejected. A
-/// member could otherwise spread a flood over nodes that it admits, each staying below the quota.
+/// Total usage, as a multiple of the quota, above which changes from all nodes are rejected.
+/// Without this ceiling, a malicious member could admit many nodes and have each write just under
+/// the quota.
 const CEILING_FACTOR: usize = 4;
 
 /// Maximum number of changes evicted in one step.
@@ -74,8 +75,8 @@ pub struct QuotaUsage {
 }
 
 impl QuotaUsage {
-    /// Returns a warning if the settings quota is nearly exhausted. If the warning `is_active`
-    /// already, it stays until usage has dropped clearly.
+    /// Returns a warning if the settings quota is nearly exhausted. `is_active` says whether the
+    /// warning is already raised, in which case a lower threshold applies (hysteresis).
     pub fn nearly_full_warning(&self, is_active: bool) -> Option<String> {
         let percent = if is_active { CLEAR_PERCENT } else { WARN_PERCENT };
         let short = self.settings.live >= self.limit / 100 * percent;
@@ -141,8 +142,9 @@ impl Replica {
         self.is_at_ceiling() || self.is_flooder(node)
     }
 
-    /// Returns whether `change` is rejected as part of a flood. At the ceiling, changes that help
-    /// to end the flood are still accepted.
+    /// Returns whether `change` must be rejected because its writer, or the cluster as a whole, is
+    /// far over quota. If only the cluster is, changes that free space or remove a member are still
+    /// accepted.
     pub(super) fn rejects_as_flood(&self, change: &SignedChange) -> bool {
         let writer = change.dot.writer.node;
         let helps = |document: &Document| {
@@ -173,9 +175,9 @@ impl Replica {
         self.documents.contains_key(&Path::of_member(node))
     }
 
-    /// Returns whether total usage is far over quota and this node's changes alone exceed the whole
-    /// quota, which an honest node's cannot. Nodes without a member record count as one, because
-    /// anyone can generate keys.
+    /// Returns whether `node` is flooding the store: total usage is far over quota, and that node's
+    /// changes alone exceed the whole quota. All nodes without a member record are counted
+    /// together, because anyone can generate keys.
     fn is_flooder(&self, node: &NodeId) -> bool {
         let limit = self.total_quota();
         if self.bytes <= limit.saturating_mul(FLOOD_FACTOR) {
@@ -195,8 +197,8 @@ impl Replica {
 
     /// Returns the current usage and quotas.
     ///
-    /// If live system records exceed the reserve, the excess reduces the settings quota, but by at
-    /// most half, because records written by a hostile member remain after its removal.
+    /// If live system records exceed their reserve, the excess reduces the settings quota. The
+    /// reduction is capped at half, because records that a hostile member wrote cannot be deleted.
     pub fn usage(&self) -> QuotaUsage {
         let (settings, records) = (self.settings.sizes, self.records.sizes);
         let reserve = self.limits.reserve_bytes;
@@ -228,7 +230,8 @@ impl Replica {
                 && self.rejects_as_flood(change)
         };
         if let Some(change) = changes.clone().find(is_refused) {
-            // Every peer would reject it.
+            // Storage is at the hard ceiling, so every peer would reject this change. Reject it
+            // locally instead.
             let (of, bound) = (change.path.to_string(), self.total_quota() * CEILING_FACTOR);
             return Err(WriteError::Bound {
                 of,
@@ -247,8 +250,8 @@ impl Replica {
             let freed: usize = of_kind().map(|change| self.bytes_freed_by(change)).sum();
             let live = pool.sizes.live;
             let after = (live + bytes).saturating_sub(freed);
-            // Other nodes' records do not count against this node's, so it can always invite and
-            // admit.
+            // Only this node's own system records count here, so that it can still invite and admit
+            // members after other nodes have filled the quota.
             let own_fit = || {
                 let own = self.signed_by(self.node_id()).filter(|change| change.path.is_reserved());
                 own.map(SignedChange::size_bytes).sum::<usize>() + bytes <= limit
@@ -336,16 +339,17 @@ impl Replica {
         outputs
     }
 
-    /// Evicts the oldest history until `bytes` are freed: first superseded changes, then the
-    /// superseded values of other changes. System records are never abridged, because they serve as
-    /// evidence.
+    /// Evicts the oldest history until `bytes` are freed: first fully superseded changes, then the
+    /// superseded values of other changes. Changes to system records never lose individual values,
+    /// because they serve as evidence.
     fn evict_bytes(&mut self, reserved: bool, bytes: usize, commit: &mut Commit) {
         if bytes == 0 {
             return;
         }
         let aim = self.pool(reserved).sizes.total().saturating_sub(bytes);
         for _ in 0..EVICTIONS_MAX {
-            // A change beyond the vector must stay, or it would look new if it arrived again.
+            // A change that the version vector does not cover yet must not be evicted, or it would
+            // look new if it arrived again.
             let pool = if reserved { &self.records } else { &self.settings };
             let settled = |(_, dot): &&(Hlc, Dot)| is_seen(&self.vector, &self.watermark, dot);
             let superseded = pool.superseded.iter().find(settled).copied();
@@ -417,8 +421,8 @@ impl Replica {
             }
         }
         for Dot { writer, seq } in forgotten.iter().map(|change| change.dot) {
-            // Store the vector entry, or the gap in the writer's sequence would look like an unseen
-            // change. A closed writer does not need this.
+            // Persist the writer's version vector entry. Otherwise, after a restart, the evicted
+            // change would look like one that never arrived. Writers retired by GC have no entry.
             let seen = self.vector.seen(&writer);
             if self.stored_seen.seen(&writer) < seq && seq <= seen {
                 self.stored_seen.raise(writer, seen);

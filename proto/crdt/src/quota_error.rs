@@ -11,9 +11,9 @@ use super::path::Path;
 pub struct QuotaExceeded {
     /// The document that was to be written.
     pub path: Path,
-    /// How many live bytes the write would add.
+    /// Number of bytes that the write would add to the quota usage.
     pub more: usize,
-    /// Current live bytes.
+    /// Current quota usage in bytes, excluding history and tombstones.
     pub live: usize,
     /// The quota for live bytes.
     pub limit: usize,
@@ -30,11 +30,11 @@ pub struct PrefixUsage {
     pub prefix: String,
     /// The number of documents.
     pub documents: usize,
-    /// Their total live bytes.
+    /// The total size of these documents in bytes, excluding history and tombstones.
     pub live: usize,
     /// The largest document.
     pub largest: Path,
-    /// The live bytes of the largest document.
+    /// The size of the largest document in bytes, excluding history and tombstones.
     pub largest_live: usize,
 }
 

@@ -10,14 +10,16 @@ use super::path::Field;
 use super::sizes::{Role, Sizes};
 use super::vector::{Dot, VersionVector, Writer};
 
-/// Maximum distance, in sequence numbers, by which a reference that a write passes on may lie ahead
-/// of the changes received.
+/// Maximum number of sequence numbers by which a reference can be ahead of the changes received
+/// from its writer. A reference that is further ahead is implausible, and is not copied into new
+/// writes.
 const AHEAD_MAX: u64 = 4096;
 
-/// Maximum number of unresolved references stored per register.
+/// Maximum number of references to not-yet-received changes that one register stores.
 const UNRESOLVED_MAX: usize = 4096;
 
-/// Maximum number of unresolved references that a write passes on.
+/// Maximum number of references to not-yet-received changes that a new write copies into its causal
+/// context.
 const UNRESOLVED_PER_WRITE_MAX: usize = 64;
 
 /// How much of a register's causal context a write includes. Peers reject changes with too many
@@ -26,8 +28,9 @@ const UNRESOLVED_PER_WRITE_MAX: usize = 64;
 pub(super) enum ContextScope {
     /// The full context.
     All,
-    /// At most this many of the newest siblings. The other siblings remain as conflicts, and a node
-    /// that receives an old change late may show it as a conflict too.
+    /// Only the register's current values (siblings), newest first and at most this many. The other
+    /// siblings remain as conflicts, and a node that receives an old change late might show it as a
+    /// conflict too.
     Siblings(usize),
 }
 
@@ -39,9 +42,9 @@ type UnresolvedRefs = Option<Box<Vec<(Dot, Dot)>>>;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum RegisterKind<'f> {
     Field(&'f Field),
-    /// Removals that no other change has seen.
+    /// Removals of the document that no later change lists in its causal context.
     Removals,
-    /// Removals that no other removal has replaced.
+    /// Removals of the document that no later removal has replaced.
     Tombstones,
 }
 
@@ -62,8 +65,8 @@ impl RegisterKind<'_> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Register {
     siblings: Siblings,
-    /// The causal context: for each writer, the latest sequence number that the merged changes had
-    /// seen in this register, which implies the earlier ones. Invariant: it covers no sibling.
+    /// The causal context: for each writer, the sequence number up to which its writes to this
+    /// register are superseded. Invariant: it covers no change in `siblings`.
     seen: VersionVector,
     /// References to changes that have not arrived yet.
     unresolved: UnresolvedRefs,
@@ -96,8 +99,8 @@ impl Register {
         self.siblings = Siblings::Others(siblings.into());
     }
 
-    /// Adds a change to a terminal field, unless it is already a sibling. Returns whether it was
-    /// added.
+    /// Adds a change to the register of a write-once field, unless it is already present. Returns
+    /// whether it was added.
     pub(super) fn insert_terminal(&mut self, change: &SignedChange) -> bool {
         let is_new =
             self.siblings.binary_search_by_key(&change.stamp(), |sibling| sibling.stamp()).is_err();
@@ -107,7 +110,7 @@ impl Register {
         is_new
     }
 
-    /// Replaces a sibling with its abridged copy.
+    /// Replaces the stored copy of a change with `change`, a copy that omits superseded values.
     pub(super) fn replace_with_abridged(&mut self, change: &SignedChange) {
         let whole = self.siblings.iter_mut().filter(|sibling| sibling.dot == change.dot);
         whole.for_each(|whole| *whole = change.clone());
@@ -132,11 +135,11 @@ impl Register {
         self.seen.covers(&change.dot) || pending.into_iter().any(had_seen)
     }
 
-    /// Records that `by` has seen the dots `seen`, and removes and returns the siblings that it
-    /// supersedes.
+    /// Records that the change `by` supersedes the dots `seen`. Removes the superseded siblings and
+    /// returns their stamps.
     ///
-    /// A change cannot supersede one that references it, whatever it claims. This stops a node from
-    /// superseding the future writes of others.
+    /// A sibling that itself references `by` is never superseded, whatever `by` claims. This stops
+    /// a node from superseding the future writes of others.
     pub(super) fn supersede(
         &mut self,
         by: &Change,
@@ -177,8 +180,8 @@ impl Register {
             .any(|(_, dot)| dot.writer == *writer)
     }
 
-    /// Accepts the references to each writer up to the sequence number to which all of its changes
-    /// have arrived.
+    /// Resolves the references that were waiting for missing changes. `known` returns the sequence
+    /// number up to which all of a writer's changes have arrived.
     pub(super) fn resolve_references(&mut self, known: &dyn Fn(&Writer) -> u64) {
         let Some(pending) = &mut self.unresolved else { return };
         pending.retain(|(_, named)| {
@@ -238,7 +241,8 @@ impl Register {
             ContextScope::All => (self.seen.clone(), usize::MAX),
             ContextScope::Siblings(most) => (VersionVector::default(), most),
         };
-        // Include changes that are still in transit, but not implausible sequence numbers.
+        // Also reference changes that are still in transit, unless their sequence number is
+        // implausibly far ahead.
         let pending = self.unresolved.iter().flat_map(|pending| pending.iter());
         let pending = pending.filter(|_| extent == ContextScope::All);
         let plausible =
@@ -257,7 +261,7 @@ impl Register {
 #[derive(Debug, Clone)]
 enum Siblings {
     One(SignedChange),
-    /// Zero, or more than one.
+    /// No siblings, or two or more.
     Others(Box<[SignedChange]>),
 }
 
@@ -323,14 +327,15 @@ impl DerefMut for LazyRegister {
 #[derive(Debug, Clone)]
 pub(super) struct TrackedChange {
     pub(super) change: SignedChange,
-    /// Number of fields in which the change is a sibling that sets a value, whether current or
-    /// conflicting.
+    /// Number of fields for which this change provides the current value or a conflicting one.
     values: u32,
-    /// Number of registers in which the change is a sibling that deletes the field or the document.
+    /// Number of registers in which this change is a deletion (of the field or the document) that
+    /// nothing has superseded.
     marks: u32,
     /// Size of the superseded values that could be omitted.
     omittable_bytes: u32,
-    /// Whether the change is a trial that has expired on this node.
+    /// Whether the change is a trial (it reverts unless confirmed) whose deadline has passed on
+    /// this node.
     pub(super) is_expired: bool,
 }
 
@@ -350,24 +355,25 @@ impl TrackedChange {
         }
     }
 
-    /// Returns the storage used by the change. Omittable values count as history, whatever its
-    /// role.
+    /// Returns the storage used by the change. Its superseded values that could be dropped always
+    /// count as history, even if the rest of the change is live.
     pub(super) fn sizes(&self) -> Sizes {
         let size = self.change.size_bytes();
-        // Two changes with the same stamp, which no honest writer produces, could inflate the
-        // count.
+        // Cap the droppable bytes at the change's size, because a malicious writer could inflate
+        // the counter with two changes that have the same stamp.
         let idle = size.min(self.omittable_bytes as usize);
         let mut sizes = Sizes { history: idle, ..Sizes::default() };
         *sizes.category_mut(self.role()) += size - idle;
         sizes
     }
 
-    /// Returns whether the change is still a sibling but has superseded values that can be omitted.
+    /// Returns whether the change is still partly in effect, but has superseded values that can be
+    /// dropped.
     pub(super) fn can_be_abridged(&self) -> bool {
         self.role() != Role::History && self.omittable_bytes > 0
     }
 
-    /// Replaces the change with its abridged copy.
+    /// Replaces the change with a copy that omits its superseded values.
     pub(super) fn abridge(&mut self, abridged: SignedChange) {
         (self.change, self.omittable_bytes) = (abridged, 0);
     }
@@ -380,7 +386,8 @@ impl TrackedChange {
         self.omittable_bytes = self.omittable_bytes.saturating_sub(needed);
     }
 
-    /// Records that the change is no longer a sibling in that register.
+    /// Records that the change was superseded in `field`, or in a removal register if `field` is
+    /// `None`.
     pub(super) fn release(&mut self, field: Option<&Field>) {
         let count = self.ref_count_mut(field);
         *count = count.saturating_sub(1);

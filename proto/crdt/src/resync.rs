@@ -23,9 +23,10 @@ use super::{Commit, Replica, StoreOp};
 pub struct ReplicaSnapshot {
     /// The changes.
     pub changes: Vec<SignedChange>,
-    /// The version vector, excluding closed writers.
+    /// The version vector. Writers that the GC watermark fully covers have no entry.
     pub vector: VersionVector,
-    /// Signed heads of the writers whose latest change was evicted.
+    /// For each writer whose latest change was evicted, the signed hash of that change. It proves
+    /// how many changes the writer made.
     pub tallies: Vec<SignedHead>,
     /// The GC watermark.
     pub floor: GcWatermark,
@@ -44,7 +45,8 @@ impl ReplicaSnapshot {
                 document.merge(change.clone(), &|_| u64::MAX);
             }
         }
-        // System records serve as evidence, so they must never be abridged.
+        // Changes to system records serve as evidence, so they must always keep all of their
+        // values.
         let can_go = |change: &SignedChange| {
             !change.path.is_reserved() && documents[&change.path].accepts_abridged(change)
         };

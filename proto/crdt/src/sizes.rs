@@ -3,11 +3,11 @@
 /// The storage category of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It has a current or conflicting value.
+    /// The change provides a field's current value, or a conflicting one.
     Live,
-    /// It only deletes a field or the document.
+    /// The change only deletes a field or the document.
     Tombstone,
-    /// It is fully superseded.
+    /// The change is fully superseded.
     History,
 }
 
@@ -18,7 +18,8 @@ pub struct Sizes {
     pub live: usize,
     /// Tombstones: changes that only delete a field or a document.
     pub markers: usize,
-    /// Fully superseded changes, and the omittable superseded values of other changes.
+    /// Fully superseded changes, plus the superseded values that could be dropped from other
+    /// changes.
     pub history: usize,
 }
 

@@ -24,7 +24,8 @@ pub struct SmallMap<K, V>(Entries<K, V>);
 
 #[derive(Clone)]
 enum Entries<K, V> {
-    /// A slice sorted by key. A map that is built in one step may have any length.
+    /// A slice sorted by key. It can exceed [`SLICE_LEN_MAX`] if the map was collected from an
+    /// iterator.
     Slice(Box<[(K, V)]>),
     /// Used once a map with [`SLICE_LEN_MAX`] or more entries is mutated.
     #[expect(
@@ -325,7 +326,7 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for MapVi
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        // The size hint comes from the sender and cannot be trusted.
+        // Cap the preallocation, because the size hint comes from the sender and cannot be trusted.
         let mut entries = Vec::with_capacity(map.size_hint().unwrap_or(0).min(SLICE_LEN_MAX));
         while let Some(entry) = map.next_entry()? {
             entries.push(entry);
@@ -400,7 +401,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Also covers maps large enough to become a tree.
+        /// `SmallMap` matches `BTreeMap` for any operations, including at sizes where it switches
+        /// from a slice to a tree.
         #[test]
         fn small_map_behaves_like_btree_map(
             at_once in prop::collection::vec((0u8..200, any::<u8>()), 0..150),

@@ -2,7 +2,7 @@
 //! was missed.
 //!
 //! A session is symmetric. Each side sends its durable version vector ([`SyncFrame::Have`]), then
-//! the changes that the peer lacks, then the vector that the peer may adopt after merging them
+//! the changes that the peer lacks, then the vector that the peer can adopt after merging them
 //! ([`SyncFrame::Done`]). Finally it sends its durable vector after merging the peer's changes
 //! ([`SyncFrame::Kept`]).
 //!
@@ -47,15 +47,16 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum number of changes per frame. The receiver merges them without yielding, with one fsync.
 const CHUNK_CHANGES: usize = 256;
 
-/// Number of active-view members that a node pushes a change to, if it is not connected to all
-/// members. Each of them forwards the change. One is always the successor on the ring, so a member
-/// is missed only if a frame is lost.
+/// Gossip fanout: the number of connected members that a node pushes a change to when it is not
+/// connected to all members. Each of them forwards the change. One is always this node's successor
+/// in the ring of members, so a member is missed only if a frame is lost.
 pub const FANOUT: usize = 5;
 
 /// Number of missing changes at which a node counts as far behind.
 const FAR_BEHIND_CHANGES: u64 = 1000;
 
-/// Maximum number of changes by which two nodes may differ while most buckets still match.
+/// Maximum number of changes by which two nodes can differ and still count as nearly in sync. Up to
+/// this number, most of their hash buckets of documents still match.
 const NEAR_MAX: u64 = super::DIFF_BUCKETS as u64 / 8;
 
 /// One frame of an anti-entropy session.
@@ -72,9 +73,8 @@ pub enum SyncFrame {
     /// The recent GC rounds of the sender's watermark.
     #[serde(rename = "cuts")]
     Cuts(Vec<GcCertificate>),
-    /// A fingerprint of each bucket of documents ([`Replica::bucket_fingerprints`]).
-    ///
-    /// [`Replica::bucket_fingerprints`]: super::Replica::bucket_fingerprints
+    /// A fingerprint of each hash bucket of documents; see
+    /// [`bucket_fingerprints`](super::Replica::bucket_fingerprints).
     #[serde(rename = "parts")]
     Parts(Vec<u64>),
     /// Changes that the receiver lacks.
@@ -83,7 +83,8 @@ pub enum SyncFrame {
     /// A fragment of the sender's encoded GC watermark, for a peer that resyncs.
     #[serde(rename = "floor")]
     Floor(ByteBuf),
-    /// The sender has sent all its changes. After merging them, the receiver may adopt this vector.
+    /// The sender has sent all its changes. The receiver adopts this version vector after merging
+    /// them.
     #[serde(rename = "done")]
     Done(ProvenVector),
     /// The sender has stored all of the receiver's changes. Carries the sender's new durable
@@ -92,7 +93,7 @@ pub enum SyncFrame {
     Kept(VersionVector),
 }
 
-/// Maximum number of vector entries and (below) of signed heads in one frame.
+/// Maximum number of version vector entries in one frame.
 const WRITERS_PER_FRAME: usize = 8192;
 const SIGNED_HEADS_PER_FRAME: usize = 1024;
 
@@ -152,13 +153,15 @@ impl SyncFrame {
     }
 }
 
-/// A version vector, with signed heads as proof for the entries that no stored change proves.
+/// A version vector, together with signatures that prove the entries whose latest change was
+/// evicted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProvenVector {
-    /// The version vector, excluding closed writers.
+    /// The version vector. Writers that the GC watermark fully covers have no entry.
     #[serde(rename = "v")]
     pub vector: VersionVector,
-    /// Signed heads of the writers whose latest change was evicted.
+    /// For each writer whose latest change was evicted, the signed hash of that change. It proves
+    /// the writer's vector entry.
     #[serde(rename = "t", default, skip_serializing_if = "Vec::is_empty")]
     pub tallies: Vec<SignedHead>,
 }
@@ -173,35 +176,34 @@ impl ProvenVector {
 /// A summary of one side's durable state, which opens a sync session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncSummary {
-    /// The version vector, excluding closed writers.
+    /// The version vector. Writers that the GC watermark fully covers have no entry.
     #[serde(rename = "v")]
     pub vector: VersionVector,
     /// The version of the GC watermark.
     #[serde(rename = "f")]
     pub floor: GcVersion,
-    /// A fingerprint of all changes that are not fully superseded
-    /// ([`Replica::content_fingerprint`]).
-    ///
-    /// [`Replica::content_fingerprint`]: super::Replica::content_fingerprint
+    /// A fingerprint of all changes that are not fully superseded; see
+    /// [`content_fingerprint`](super::Replica::content_fingerprint).
     #[serde(rename = "c")]
     pub contents: u64,
-    /// A random value for this session.
+    /// This side's random contribution to the salt for the session's bucket fingerprints.
     #[serde(rename = "s", default)]
     pub salt: u64,
 }
 
 impl SyncSummary {
-    /// Returns whether the two sides should compare bucket fingerprints.
+    /// Returns whether the two sides should compare the fingerprints of their hash buckets of
+    /// documents.
     ///
-    /// They do if the vectors are equal but the contents differ, and otherwise in about one session
-    /// out of eight. So a member cannot prevent the comparison by writing constantly, or by
-    /// equivocating with changes whose [`SyncSummary::contents`] collide.
+    /// They do if their version vectors are equal but their contents differ, and otherwise in about
+    /// one session out of eight. The random comparisons mean that a malicious member cannot avoid
+    /// detection by writing constantly, or by forging a collision of [`SyncSummary::contents`].
     pub fn should_compare_buckets(&self, other: &Self) -> bool {
         let (is_same, differs) = (self.vector == other.vector, self.contents != other.contents);
         is_same && differs || self.salt_with(other).is_multiple_of(8)
     }
 
-    /// Returns whether this side lacks [many](FAR_BEHIND_CHANGES) changes that `other` has seen.
+    /// Returns whether this side lacks at least `FAR_BEHIND_CHANGES` changes that `other` has seen.
     pub fn is_far_behind(&self, other: &Self) -> bool {
         self.missing_count(other) >= FAR_BEHIND_CHANGES
     }
@@ -213,20 +215,20 @@ impl SyncSummary {
         lacking.fold(0, u64::saturating_add)
     }
 
-    /// Returns whether this side should send the changes in differing buckets.
+    /// Returns whether this side should send all changes in the hash buckets that differ from the
+    /// peer's.
     ///
-    /// Each change in transit makes a bucket differ, so with hundreds of them most of the store
-    /// would be sent. In that case repairs happen only rarely. They must still happen, because a
-    /// member could keep two others diverged forever.
+    /// It always does if the two sides are nearly in sync. Otherwise it does in only one session
+    /// out of 64, because each change in transit makes a bucket differ and most of the store would
+    /// be sent. Skipping the repair entirely would let a malicious member keep two nodes diverged
+    /// forever.
     pub fn should_repair_buckets(&self, other: &Self) -> bool {
         let is_near = self.missing_count(other).max(other.missing_count(self)) <= NEAR_MAX;
         is_near || self.salt_with(other).is_multiple_of(64)
     }
 
-    /// Returns the salt for this session's bucket fingerprints ([`Replica::bucket_fingerprints`]), known only to
-    /// the two sides.
-    ///
-    /// [`Replica::bucket_fingerprints`]: super::Replica::bucket_fingerprints
+    /// Returns the salt for this session's [bucket
+    /// fingerprints](super::Replica::bucket_fingerprints). Only the two sides know it.
     pub fn salt_with(&self, other: &Self) -> u64 {
         self.salt ^ other.salt
     }
@@ -244,14 +246,16 @@ pub enum PushFrame {
         /// Whether the receiver should forward the changes that are new to it.
         #[serde(rename = "r", default)]
         relay: bool,
-        /// Whether their writer waits for receipts.
+        /// Whether the writer of the changes waits for the receiver to confirm that it has stored
+        /// them.
         #[serde(rename = "a", default)]
         receipt: bool,
         /// The ID of the sender's GC watermark.
         #[serde(rename = "f", default)]
         floor: u64,
     },
-    /// Confirms that the sender has durably stored these changes of the receiver.
+    /// Confirms that the sender has durably stored the changes with these dots, which the receiver
+    /// wrote.
     #[serde(rename = "receipt")]
     Receipt(Vec<Dot>),
 }

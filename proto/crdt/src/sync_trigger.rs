@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use peerage_types::id::NodeId;
 
-/// Number of peers that a node in a large cluster syncs with after it starts. It is more than one
-/// because a peer may have been offline just as long.
+/// Number of peers that a node in a large cluster syncs with after it starts. One is not enough,
+/// because that peer might have been offline too and missed the same changes.
 const FIRST_PEERS: usize = 2;
 
 /// Grace period for a digest mismatch, since a push in flight may resolve it.
 const PUSH_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a constantly changing node may match no peer's digest before it syncs anyway. Each such
-/// sync restarts the timer.
+/// Maximum time that a node can go without matching any peer's digest. After that it starts a sync
+/// even though pushes are still arriving. Each such sync restarts the timer.
 const DISAGREEMENT_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of members with a mismatching digest that are tracked.
@@ -52,9 +52,9 @@ impl ConnectSyncTrigger {
 
     /// Records a new connection, and returns whether this node should start a sync.
     ///
-    /// Normally the node with the lower ID does. In a large cluster, a new connection usually just
-    /// means that the overlay changed, so a sync follows only a start, an absence or a broken
-    /// connection.
+    /// In a small cluster, the node with the lower ID always starts one. In a large cluster, nodes
+    /// change peers routinely, so a sync starts only if this node has just started, the peer was
+    /// down, or the previous connection broke.
     pub fn on_connected(
         &mut self,
         PeerConnected { peer, was_away, is_among_many }: PeerConnected,
@@ -83,8 +83,8 @@ impl ConnectSyncTrigger {
 pub enum SyncTarget {
     /// This member's digest differs, and no push has resolved that.
     Differing(NodeId),
-    /// A random member, or this one as a fallback. Without the random choice, one member could
-    /// claim every sync and deliver nothing.
+    /// Sync with a random member, or with this member if no other is available. The choice is
+    /// random so that one malicious member cannot attract every sync and deliver nothing.
     DrawnOr(NodeId),
 }
 
@@ -107,8 +107,8 @@ struct DigestMismatch {
 }
 
 impl DigestMismatches {
-    /// Records that some member has the same state as this node. `peer` is that member, if it has
-    /// just reported so.
+    /// Records that this node's digest matches that of another member. If `peer` is set, also
+    /// clears the mismatch recorded for that member.
     pub fn record_match(&mut self, now: Duration, peer: Option<NodeId>) {
         self.agreed = now;
         self.differing.retain(|node, _| Some(*node) != peer);
@@ -132,7 +132,8 @@ impl DigestMismatches {
     }
 
     /// Returns the next peer to sync with, given the current local digest `ours`. `can_start` says
-    /// whether a session could start now, so that a [`SyncTarget::DrawnOr`] turn is not wasted.
+    /// whether a session could start now. If it is `false`, the periodic sync with a random member
+    /// ([`SyncTarget::DrawnOr`]) is postponed.
     pub fn poll(&mut self, now: Duration, ours: &[u8], can_start: bool) -> Option<SyncTarget> {
         loop {
             let peer = *self.differing.iter().find(|(_, difference)| difference.due <= now)?.0;
@@ -140,8 +141,8 @@ impl DigestMismatches {
             if difference.theirs == ours {
                 continue;
             }
-            // If the local digest has changed since, pushes are arriving and will probably resolve
-            // the mismatch.
+            // Sync only if the local digest is unchanged. A changed digest means that pushes are
+            // arriving, which will probably resolve the mismatch.
             if difference.ours == ours {
                 return Some(SyncTarget::Differing(peer));
             }

@@ -37,25 +37,27 @@ thread_local! {
     static FINGERPRINTS: RefCell<InternCache<(Writer, u64)>> = const { RefCell::new(InternCache::new()) };
 }
 
-/// The low 20 bits of an incarnation, and their value since version 0.2.
+/// Mask for the low 20 bits of a writer's incarnation. Since version 0.2 these bits hold
+/// [`VERSION_TAG`].
 const VERSION_MASK: u64 = 0xf_ffff;
 const VERSION_TAG: u64 = 0xa_9d02;
 
 impl Writer {
-    /// Returns an incarnation with 44 bits of `random` and a version tag, as in a UUID. The tag
-    /// marks every change of the writer without altering the format that version 0.1 reads.
+    /// Returns a writer incarnation made of 44 bits of `random` and a 20-bit version tag, as in a
+    /// UUID. The tag shows that a change was written by version 0.2 or later, while keeping the
+    /// format readable by version 0.1.
     pub const fn tagged_incarnation(random: u64) -> u64 {
         random & !VERSION_MASK | VERSION_TAG
     }
 
-    /// Returns whether the incarnation lacks the version tag, so that the writer is of version
-    /// 0.1. One in 2^20 of those has the tag by chance.
+    /// Returns whether this writer runs version 0.1, judging by the missing version tag in its
+    /// incarnation. One in 2^20 such writers has the tag by chance and is misjudged.
     pub const fn is_legacy(&self) -> bool {
         self.incarnation & VERSION_MASK != VERSION_TAG
     }
 
-    /// Returns the 64-bit hash that identifies this writer once it is closed. It is infeasible to
-    /// construct another writer with the same hash.
+    /// Returns a 64-bit hash of this writer, which the GC watermark stores in place of the full ID.
+    /// It is infeasible to construct another writer with the same hash.
     pub(super) fn fingerprint(&self) -> u64 {
         let new = || Ok::<_, Infallible>((*self, u64::from_be_bytes(hash(self))));
         let Ok((_, mark)) = FINGERPRINTS

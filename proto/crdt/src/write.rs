@@ -21,7 +21,7 @@ use super::small_map::SmallMap;
 use super::vector::{Dot, Writer};
 use super::{DOCUMENT_BYTES_MAX, FIELDS_MAX, Outputs, Replica, seen_up_to};
 
-/// The tag of a document that does not exist.
+/// The ETag value that stands for a document that does not exist.
 const ABSENT_TAG: &str = "nothing";
 
 /// A requested modification of one document.
@@ -94,7 +94,7 @@ pub enum WriteError {
         of: String,
         /// The quantity that is limited.
         what: &'static str,
-        /// Its value after the write.
+        /// The value that the limited quantity would have after the write.
         size: usize,
         /// The limit.
         bound: usize,
@@ -193,14 +193,16 @@ impl Replica {
         Ok((written, outputs))
     }
 
-    /// Returns the writer to use for `edits`: the current one if it can continue, otherwise
-    /// `fresh`.
+    /// Returns the writer ID to use for `edits`: this process's current one if it is still usable,
+    /// otherwise `fresh`.
     fn choose_writer(&self, edits: &[(Path, Edit)], fresh: Writer) -> Writer {
-        // If the first write lacked the version tag, later writes must still get it.
+        // Do not continue with a writer that has a version 0.1 incarnation if the new incarnation
+        // is tagged as a later version.
         let is_usable = |writer: &Writer| fresh.is_legacy() || !writer.is_legacy();
         let Some(writer) = self.writer.filter(is_usable) else { return fresh };
-        // A change that claims to have seen this writer's future changes would remain a sibling of
-        // all its later writes. A new writer escapes that, because nothing references it.
+        // A forged change can claim to supersede changes that this writer has not made yet, and
+        // would then conflict with all of its later writes. Switching to a new writer ID avoids
+        // that, because no change references it.
         let has_forged_reference = |path: &Path| {
             self.document(path).is_some_and(|d| d.has_unresolved_references_to(&writer))
         };
@@ -277,7 +279,8 @@ impl Replica {
         let size = changes().map(|change| change.size_bytes()).sum();
         check_limit(together, "the size in bytes", size, COMMIT_BYTES_MAX)?;
         for change in changes() {
-            // An acknowledged write must be acceptable to every peer.
+            // Run the same validation as peers do, so that a write is never acknowledged here and
+            // then rejected there.
             change.check().map_err(|why| WriteError::Unfit { path: change.path.clone(), why })?;
         }
         self.check_quota(changes())?;
@@ -286,9 +289,9 @@ impl Replica {
 
     /// Builds the change for one edit.
     ///
-    /// Its stamp is later than every stored change of the document, so that history reads in order.
-    /// That includes changes from a clock far ahead, which the local clock does not follow. The
-    /// local time is used if no later stamp is valid.
+    /// The change is dated after every stored change of the document, so that the history reads in
+    /// order. This holds even if one of those came from a clock that is far ahead. If that would
+    /// exceed the maximum timestamp, the local time is used instead.
     fn build_change(
         &self,
         path: &Path,
@@ -305,7 +308,8 @@ impl Replica {
         let at = at.max(later.filter(|later| later.wall_ms() <= WALL_MS_MAX).unwrap_or(at));
         let known = |writer: &Writer| seen_up_to(&self.vector, &self.watermark, writer);
         let seen = |extent| {
-            // Nothing supersedes a terminal field.
+            // Write-once fields are left out of the causal context, because their values are never
+            // superseded.
             let is_named = |field: &&Field| !is_terminal(path, field);
             let based_on = match edit.remove {
                 true => {
@@ -329,7 +333,8 @@ impl Replica {
             }
         }
         let (mut based_on, mut removals_seen, mut met) = output;
-        // Other nodes may reference changes of this writer that do not exist yet.
+        // The context can contain forged references to future changes of this writer, which would
+        // make this change invalid. Clamp them to the writer's previous change.
         let lists = based_on.iter_mut().map(|(_, dots)| dots);
         for dots in lists.chain([&mut removals_seen]).chain(&mut met) {
             if dots.iter().any(|seen| seen.writer == dot.writer && seen.seq >= dot.seq) {
@@ -390,20 +395,21 @@ impl Replica {
             });
         }
         if edit.remove && edit.until_ms.is_some() {
-            // A removal cannot expire, so a trial unsets the fields instead.
+            // A document removal cannot be reverted automatically, so a trial (a write that reverts
+            // unless confirmed) unsets every field instead.
             edit.remove = false;
             edit.unset = document.fields().map(|(field, ..)| field.clone()).collect();
         }
         edit.set.retain(|field, value| !document.is_noop_write(field, Some(value)));
-        // Terminal fields cannot be unset.
+        // Write-once fields cannot be unset.
         edit.unset.retain(|field| !is_terminal(path, field));
         let depth = edit.set.values().map(codec::json_depth).max().unwrap_or(0);
         let of = || path.to_string();
         check_limit(of, "the nesting of a value", depth, codec::JSON_DEPTH_MAX)?;
-        // Writes on both sides of a partition can merge into a document that exceeds the limits. So
-        // for an edit that does not grow its document, only the edit's own size is checked. The
-        // same applies to edits of member records and terminal fields, because any member could
-        // fill such a record.
+        // Concurrent writes can merge into a document that exceeds the limits, and such a document
+        // must stay editable. So if an edit does not grow its document, only the edit's own size is
+        // checked. The same applies to edits of member records and write-once fields, because a
+        // malicious member could otherwise block them by filling the record.
         let stands_alone =
             is_small_record(path) || edit.set.keys().any(|field| is_terminal(path, field));
         let document = if stands_alone { &empty } else { document };

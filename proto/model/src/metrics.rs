@@ -16,11 +16,11 @@ pub const SECTION: &str = "metrics/";
 /// Size of the IPv6 and UDP headers, in bytes.
 const HEADER_BYTES: usize = 48;
 
-/// Maximum packet size for InfluxDB, in bytes, followed by its request timeout, in seconds.
+/// Maximum UDP packet size for InfluxDB, in bytes.
 const INFLUX_MTU: usize = 1500;
 const INFLUX_SECONDS: u64 = 5;
 
-/// The OTLP aggregation temporality of sums accumulated since process start.
+/// The OTLP `aggregationTemporality` value for counters that accumulate from process start.
 const CUMULATIVE: u8 = 2;
 
 /// One value of a metric.

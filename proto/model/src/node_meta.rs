@@ -21,10 +21,11 @@ use crate::guests::Summary;
 pub use record::RECORD_BYTES_MAX;
 pub use table::{InvalidMessage, MESSAGE_MAX, MetaExchangeOutcome, NodeMetaTable, RETENTION};
 
-/// Maximum length of one fact, in bytes. A node's facts together are limited to [`RECORD_BYTES_MAX`].
+/// Maximum length of one metadata value, in bytes. All of a node's metadata together is limited to
+/// [`RECORD_BYTES_MAX`].
 pub const FACT_LEN_MAX: usize = 2_500;
 
-/// Maximum number of facts parsed per node. Any more indicate a faulty peer.
+/// Maximum number of metadata key-value pairs parsed per node. Only a faulty peer sends more.
 pub const FACTS_MAX: usize = 64;
 
 /// Maximum accepted length of a node name or version, in bytes.
@@ -39,14 +40,15 @@ const ADDRESSES_MAX: usize = 16;
 /// Maximum number of [`objectors`](NodeMeta::objectors) that a node reports.
 pub const OBJECTORS_MAX: usize = 4;
 
-/// Loads are rounded to a tenth and memory to 16 MiB, so that an idle node has nothing new to send.
+/// Load averages are rounded to this step, so that small fluctuations on an idle node cause no
+/// gossip.
 const LOAD_STEP: f64 = 0.1;
 const MEMORY_STEP_BYTES: u64 = 16 << 20;
 
-/// Clock offsets are rounded to a tenth of a second, for the same reason.
+/// Clock offsets are rounded to this many milliseconds, so that small fluctuations cause no gossip.
 const CLOCK_STEP_MS: i64 = 100;
 
-/// The keys of the facts. They are part of the wire format: never reuse one.
+/// The keys of the metadata's key-value pairs. They are part of the wire format: never reuse one.
 mod name {
     pub(super) const VERSION: &str = "version";
     pub(super) const NAME: &str = "name";
@@ -74,10 +76,10 @@ pub struct NodeMeta {
     pub version: Option<String>,
     /// The node's name, according to the node itself.
     pub name: Option<String>,
-    /// The node's boot number.
+    /// The number of times that the node's agent has started.
     pub boot: Option<u64>,
-    /// The agent's start time by its own clock, in milliseconds since 1970. Unlike an uptime, it
-    /// does not cause an update every second.
+    /// The agent's start time by its own clock, in milliseconds since the Unix epoch. Sent instead
+    /// of the uptime, which would change every second.
     pub started_ms: Option<u64>,
     /// The one-minute load average, rounded to 0.1.
     pub load1: Option<f64>,
@@ -98,9 +100,9 @@ pub struct NodeMeta {
     pub clock_ahead_ms: Option<i64>,
     /// The node's active notices, most severe first.
     pub notices: Vec<SharedNotice>,
-    /// Removed nodes that are still running and consider this node removed; at most
-    /// [`OBJECTORS_MAX`]. Other members on this node's side can ask them whether they are
-    /// considered removed too.
+    /// Nodes that were removed from the cluster but are still running, and that in turn consider
+    /// this node removed. At most [`OBJECTORS_MAX`]. Other members use the list to ask those nodes
+    /// whether they are considered removed too.
     pub objectors: Vec<NodeId>,
     /// The TCP port of the web UI.
     pub web_port: Option<u16>,
@@ -114,7 +116,8 @@ pub struct NodeMeta {
 pub struct ChangeCount {
     /// The number of completed GC rounds that the node knows of.
     pub cuts: u64,
-    /// The number of changes seen from writers that are not closed.
+    /// The number of changes seen, excluding those by writers that a garbage-collection round has
+    /// closed.
     pub changes: u64,
 }
 
@@ -132,8 +135,8 @@ impl NodeMeta {
         self.started_ms.map(|started| now_wall_ms.saturating_sub(started) / 1_000)
     }
 
-    /// Returns whether anything other than load or memory usage differs from `before`. Those two
-    /// change constantly on a busy host, so they are not gossiped eagerly.
+    /// Returns whether anything other than load or memory usage differs from `before`. Load and
+    /// memory change constantly on a busy host, so their changes are not gossiped immediately.
     pub fn is_urgent_after(&self, before: &Self) -> bool {
         let steady = |meta: &Self| {
             let (load1, mem_used_bytes) = (meta.load1.map(|_| 0.0), None);
@@ -174,7 +177,7 @@ impl NodeMeta {
         .collect()
     }
 
-    /// Parses metadata from untrusted facts. Only the first [`FACTS_MAX`] are read.
+    /// Parses metadata from untrusted key-value pairs. Only the first [`FACTS_MAX`] are read.
     pub fn read<'a>(facts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut meta = Self::default();
         for (fact, value) in facts.into_iter().take(FACTS_MAX) {

@@ -66,7 +66,7 @@ pub struct Type {
     pub name: &'static str,
     /// A description of the type.
     pub help: Help,
-    /// Its fields, in groups which several types can share.
+    /// The type's fields, in groups that several types can share.
     pub fields: &'static [&'static [Rule]],
 }
 
@@ -100,14 +100,14 @@ pub enum Kind {
     Switch,
     /// An integer within these inclusive bounds.
     Whole(i64, i64),
-    /// A list of such values, without duplicates.
+    /// A list of values of the given kind, without duplicates.
     List(&'static Self),
     /// An object with these fields.
     Group(&'static [Rule]),
-    /// A map from arbitrary keys to such values.
+    /// A map from arbitrary keys to values of the given kind.
     Named(&'static Self),
-    /// A reference to a document of this section, by its last path segment. If types are listed,
-    /// the document must have one of them.
+    /// A reference to a document of the named section, by its last path segment. If types are
+    /// listed, the document must have one of them.
     Document(&'static str, &'static [&'static str]),
     /// A node, given by name. It is stored by id, so that the reference survives a rename.
     Node,
@@ -174,8 +174,8 @@ impl Section {
         all.chain(self.fields).any(|rule| references::can_reference_section(&rule.kind, other.name))
     }
 
-    /// Returns the field with this name in any type. Types may bound its values differently, but
-    /// agree on their kind.
+    /// Returns the schema of the field with this name, from any of the section's types. Types can
+    /// have different bounds for a field, but always agree on its kind.
     pub fn rule(&self, name: &str) -> Option<&'static Rule> {
         let all = self.types.iter().flat_map(|one| one.fields.iter().copied().flatten());
         all.chain(self.fields).find(|rule| rule.name == name)
@@ -197,8 +197,8 @@ impl Section {
 }
 
 impl Kind {
-    /// Coerces user input to this kind: `a, b` becomes a list if a list is expected, and a number
-    /// becomes a string if a string is.
+    /// Converts user input to this kind of value: `a, b` becomes a list if a list is expected, and
+    /// a number becomes a string if a string is expected.
     pub fn coerce(&self, value: Value) -> Value {
         check::coerce(self, value)
     }

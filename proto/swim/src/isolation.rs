@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use crate::liveness::{MemberStatus, State, StateReason};
 
-/// Window within which members that are declared down count as having failed together. An isolated
-/// node detects them one after another.
+/// Members that are declared down within this time of each other count as having failed together.
+/// The window is long because an isolated node declares them down one after another.
 const CORRELATION_WINDOW: Duration = Duration::from_secs(60);
 
-/// Minimum number of unresponsive members for isolation to be more likely than their all having
+/// Minimum number of unresponsive members before this node suspects that its own connection has
 /// failed.
 const SILENT_MIN: usize = 2;
 
@@ -30,7 +30,8 @@ pub struct NetworkCard {
 /// The state of this host's network interfaces.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Network {
-    /// Unknown, because the agent is only reachable locally or the host cannot be queried.
+    /// The state is unknown, because the agent listens only locally or the interfaces cannot be
+    /// queried.
     #[default]
     Unknown,
     /// The host's interfaces that have an address; at least one.
@@ -70,8 +71,8 @@ pub struct Reach {
 }
 
 impl Reach {
-    /// Returns whether the node reaches fewer than half of the members, so a larger partition may
-    /// exist.
+    /// Returns whether the node reaches fewer than half of the members, and so might be on the
+    /// smaller side of a partition.
     pub fn is_minority(&self) -> bool {
         self.reached * 2 < self.members
     }
@@ -80,7 +81,7 @@ impl Reach {
 /// A node's assessment of its own connectivity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Connectivity {
-    /// How many members it reaches.
+    /// How many members this node reaches.
     pub reach: Reach,
     /// Evidence that this node is isolated; `None` if there is none.
     pub isolation: Option<Isolation>,
@@ -89,7 +90,7 @@ pub struct Connectivity {
 /// Evidence that this node is isolated. Displays as a sentence about this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Isolation {
-    /// How many members it reaches, including itself.
+    /// How many members this node reaches, including itself.
     pub reach: Reach,
     /// Whether none of the unresponsive members has been seen since the agent started.
     pub since_the_start: bool,
@@ -110,8 +111,9 @@ impl Connectivity {
         // A member that sent a leave message is silent because it left or was stopped, not because
         // of the network.
         let expected = others.len() - count(&[State::Left]);
-        // Members never seen since this agent started all appear to have failed at startup. If any
-        // other member is reachable, they may have been gone for long, so they do not count.
+        // Members that were never seen since this agent started all seem to have failed at the same
+        // moment. They count as evidence of isolation only if no member is reachable; otherwise
+        // they might simply have been offline for a long time.
         let never = |o: &MemberStatus| o.why == StateReason::NeverHeard || !o.was_alive;
         let counts =
             |o: &&MemberStatus| o.state == State::Down && (reach.reached == 1 || !never(o));
@@ -163,7 +165,8 @@ impl Isolation {
     }
 }
 
-/// Advice for the case that addresses changed on both sides, so that neither finds the other.
+/// Operator advice for when the addresses of this node and of its peers have both changed, so that
+/// neither side can find the other.
 pub const RECONNECT_HINT: &str = "if addresses changed, get fresh Join Information on one of them (`peerage invite`), then here \
      `peerage reconnect TOKEN`";
 
@@ -256,7 +259,7 @@ mod tests {
             "this node reaches nobody; eth0 is down"
         );
         assert_eq!(isolation_message(&soon, &working_network()), None);
-        // A second working interface may carry all the traffic.
+        // One interface being down is no evidence of isolation while a second one works.
         assert_eq!(
             isolation_message(&soon, &network_with(&[("eth0", false), ("eth1", true)])),
             None
@@ -281,7 +284,8 @@ mod tests {
         assert!(Connectivity::of(&one_of_three, &working_network()).can_suggest_removal());
         let over_days = [status(State::Down, 10), status(State::Down, 90_000)];
         assert_eq!(isolation_message(&over_days, &working_network()), None);
-        // From this node's point of view, it is the last remaining member.
+        // The node reaches no other member, so it is in the minority and needs `--force` to remove
+        // one.
         assert!(Connectivity::of(&over_days, &working_network()).needs_force_to_remove());
     }
 

@@ -445,7 +445,8 @@ mod tests {
         addresses: Vec<Address>,
     }
 
-    /// Otherwise a node that adds a new kind of address would become unreachable at all of them.
+    /// Unknown kinds of address must be skipped and not fail the whole list. Otherwise a newer node
+    /// that advertises one would be unreachable at its other addresses too.
     #[test]
     fn unknown_address_kinds_are_skipped() {
         #[derive(Serialize)]
@@ -488,7 +489,8 @@ mod tests {
             prop_assert_eq!(&serde_json::from_str::<List>(&json).unwrap(), &list);
         }
 
-        /// Otherwise existing Join Information would fail signature verification.
+        /// An IP address must encode exactly like `SocketAddr`, because existing join tokens are
+        /// signed over that encoding.
         #[test]
         fn ip_address_encodes_like_socket_addr(address: SocketAddr) {
             prop_assert_eq!(codec::encode(&Address::Ip(address)), codec::encode(&address));

@@ -19,7 +19,8 @@ impl Backoff {
         Self { first, longest }
     }
 
-    /// Returns the delay that follows `before` earlier delays.
+    /// Returns the next delay, given the number of delays that have already been waited. With 0, it
+    /// returns the initial delay.
     pub fn wait(&self, before: u32) -> Duration {
         self.first.saturating_mul(2u32.saturating_pow(before)).min(self.longest)
     }

@@ -90,7 +90,7 @@ pub fn encodes_to<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
     rmp_serde::encode::write_named(&mut expected, value).is_ok() && expected.0.is_empty()
 }
 
-/// Decodes a value that spans all of `bytes`, which may be at most `bound` long.
+/// Decodes a value that spans all of `bytes`. `bound` is the maximum input length in bytes.
 ///
 /// # Errors
 /// [`DecodeError`] if the input is invalid. No input causes a panic.
@@ -101,16 +101,16 @@ pub fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8], bound: usize) -> Result<T
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
     deserializer.set_max_depth(DEPTH_MAX);
     let value = T::deserialize(&mut deserializer).map_err(|error| classify_error(&error))?;
-    // The zero-copy reader does not expose its position, so detect the end by failing to read
-    // another marker.
+    // Check for trailing bytes by trying to read one more value, because the zero-copy deserializer
+    // does not expose its position.
     match bool::deserialize(&mut deserializer) {
         Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
         _ => Err(DecodeError::LeftOver),
     }
 }
 
-/// Classifies a decoding error. serde reports an unknown variant only in its message, whose wording
-/// a test pins.
+/// Converts an `rmp_serde` error into a [`DecodeError`]. It detects an unknown enum variant from
+/// the message text, because serde offers no other way; a test guards that wording.
 fn classify_error(error: &rmp_serde::decode::Error) -> DecodeError {
     let message = error.to_string();
     match message
@@ -136,7 +136,8 @@ pub fn json_bytes(value: &serde_json::Value) -> usize {
 /// compiler does not do when optimizing for size.
 fn needs_escapes(text: &str) -> bool {
     let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
-    // The subtraction sets the top bit of a byte that is below the bound.
+    // Returns a non-zero value if any byte of `word` is below `bound`: the subtraction borrows and
+    // sets that byte's top bit.
     let below = |word: u64, bound: u8| word.wrapping_sub(each(bound)) & !word & each(0x80);
     let (words, rest) = text.as_bytes().as_chunks();
     let words = words.iter().map(|word| u64::from_ne_bytes(*word));

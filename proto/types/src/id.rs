@@ -32,7 +32,8 @@ macro_rules! byte_id {
             /// The length of the ID in bytes.
             pub const LEN: usize = $len;
 
-            /// Returns the first eight hex digits, for display only. Never compare these.
+            /// Returns the first eight hex digits, for display only. They are too short to identify
+            /// an ID reliably.
             pub fn short(&self) -> String {
                 data_encoding::HEXLOWER.encode(&self.0[..4])
             }
@@ -139,8 +140,8 @@ byte_id!(
 
 impl DataCenterId {
     /// Derives the ID of the cluster that `founder` creates at `at_ms` (milliseconds since the Unix
-    /// epoch). It depends on the creator's ID, so no other node can claim to have created the
-    /// cluster.
+    /// epoch). The cluster ID is a hash that includes the creator's ID, so no other node can claim
+    /// to have created the cluster.
     pub fn founded(founder: &NodeId, at_ms: u64) -> Self {
         let hash =
             Sha256::new().chain_update(founder.0).chain_update(at_ms.to_be_bytes()).finalize();
@@ -185,13 +186,13 @@ byte_id!(
 );
 
 byte_id!(
-    /// The ID of an invitation: the public half of the key in the Join Information.
+    /// The ID of an invitation: the public key that is derived from the secret in its join token.
     InviteId,
     32
 );
 
-/// Compares IDs bytewise. Most map keys contain IDs, which are usually equal or differ in the first
-/// byte; neither case needs a call to `memcmp`.
+/// Compares IDs bytewise. Checks the first byte and then equality, which avoids calling `memcmp` in
+/// the common cases. This is a hot path, because most map keys contain IDs.
 #[inline]
 fn compare_ids<const LEN: usize>(one: &[u8; LEN], other: &[u8; LEN]) -> Ordering {
     one[0].cmp(&other[0]).then_with(|| if one == other { Ordering::Equal } else { one.cmp(other) })

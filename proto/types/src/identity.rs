@@ -26,9 +26,9 @@ pub enum Domain {
     Goodbye,
     /// Node metadata, signed by the node that it describes.
     Vitals,
-    /// A member's acknowledgement of a GC round.
+    /// A member's acknowledgement of a garbage-collection round.
     Cut,
-    /// A node's guest inventory, for the nodes that replicate it.
+    /// A node's list of its guests (VMs and containers), signed for the nodes that keep a copy.
     Guests,
 }
 
@@ -115,10 +115,10 @@ impl NodeId {
 }
 
 impl InviteId {
-    /// Verifies that the invitation's holder signed `bytes` in the given domain.
+    /// Verifies that `bytes` were signed in the given domain with this invitation's key.
     ///
     /// # Errors
-    /// [`SignatureError`] if it did not.
+    /// [`SignatureError`] if the signature is invalid.
     pub fn verify(
         &self,
         domain: Domain,
@@ -133,8 +133,8 @@ fn with_domain_tag(domain: Domain, bytes: &[u8]) -> Vec<u8> {
     [domain.tag(), bytes].concat()
 }
 
-/// Uses strict verification, which rejects malleable signatures, so that all nodes reach the same
-/// result.
+/// Verifies an Ed25519 signature in strict mode, which rejects malleable signatures, so that all
+/// nodes reach the same result.
 fn verify(
     public: &[u8; 32],
     domain: Domain,

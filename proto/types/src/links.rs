@@ -18,20 +18,23 @@ use crate::backoff::Backoff;
 /// Maximum number of addresses per node.
 pub const ADDRESSES_MAX: usize = 16;
 
-/// Maximum number of those addresses that are DNS names, since every other node must resolve each.
+/// Maximum number of a node's addresses that are DNS names. It is low because every other node must
+/// resolve each name.
 pub const NAMES_MAX: usize = 4;
 
 /// Maximum length of a link's name, in bytes.
 pub const LINK_NAME_BYTES_MAX: usize = 63;
 
-/// Initial hold-down time after a change of the host's addresses was announced.
+/// Initial minimum time between two announcements that this host's addresses have changed. It
+/// doubles while the addresses keep changing.
 pub const HOLD_MIN: Duration = Duration::from_secs(2);
-/// Maximum hold-down time; see [`HOLD_MIN`].
+/// Upper limit on the time between two announcements of address changes; see [`HOLD_MIN`].
 pub const HOLD_MAX: Duration = Duration::from_secs(300);
 const HOLD: Backoff = Backoff::new(HOLD_MIN, HOLD_MAX);
 
-/// Time without a change after which the hold-down resets to [`HOLD_MIN`]. It must exceed
-/// [`HOLD_MAX`], or even a permanently flapping interface would reset it every time.
+/// Time without an address change after which the delay between announcements resets to
+/// [`HOLD_MIN`]. It must exceed [`HOLD_MAX`], or even a permanently flapping interface would reset
+/// the delay every time.
 const HOLD_RESET_AFTER: Duration = Duration::from_secs(900);
 
 /// The reason that a link or a list of links is invalid.
@@ -48,7 +51,7 @@ pub enum LinkError {
     NoName {
         /// The input.
         text: String,
-        /// Why it is not a valid name.
+        /// The reason that the input is not a valid DNS name.
         why: HostNameError,
     },
     /// The port is invalid.
@@ -333,8 +336,8 @@ pub fn best_of(addresses: &[Address], count: usize) -> Vec<Address> {
     best
 }
 
-/// Returns `addresses` with those whose IP is in `first` moved to the front, in the order of
-/// `first`. The others keep their order.
+/// Returns `addresses` with those that have one of the preferred IPs moved to the front, in the
+/// order of preference. The others keep their order.
 pub fn move_to_front(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
     let rank = |address: &Address| {
         let ip = address.ip()?.ip();
@@ -351,13 +354,14 @@ pub fn move_to_front(addresses: &[Address], first: &[IpAddr]) -> Vec<Address> {
 #[derive(Debug, Clone, Default)]
 pub struct FlapDamper {
     last: Option<Duration>,
-    /// Number of announcements before the last one since the hold-down was reset.
+    /// Number of earlier announcements in the current series of changes, not counting the latest.
+    /// It sets the backoff delay.
     before: u32,
 }
 
 impl FlapDamper {
-    /// Returns how long after `now` (monotonic) a change must wait, or zero if it may be announced
-    /// immediately.
+    /// Returns how long after `now` (monotonic) an address change must wait before it is announced,
+    /// or zero if it can be announced immediately.
     pub fn wait(&self, now: Duration) -> Duration {
         let held = |last: Duration| (last + HOLD.wait(self.before)).saturating_sub(now);
         self.last.map_or(Duration::ZERO, held)
@@ -530,7 +534,7 @@ mod tests {
         assert_eq!(best_of(&all[..3], 2), all[..2]);
         assert_eq!(best_of(&all, 1), all[..1]);
         assert_eq!(best_of(&[], 3), []);
-        // A name may resolve to either family, so the last address is not replaced.
+        // A DNS name can resolve to either IP family, so it is not replaced by the IPv6 address.
         let named = read(&["10.0.0.1:1", "pve-1.lan:1", "[2001:db8::1]:1"]);
         assert_eq!(best_of(&named, 2), named[..2]);
     }

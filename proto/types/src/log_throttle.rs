@@ -33,12 +33,12 @@ struct LineCounter {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepeatSchedule {
     at: Duration,
-    /// How many times it has been repeated.
+    /// Number of repetitions so far.
     times: u32,
 }
 
 impl RepeatSchedule {
-    /// Starts the schedule for something that is first reported at `now`.
+    /// Starts the schedule for a log line or notice that is first reported at `now`.
     pub fn first(now: Duration) -> Self {
         Self { at: now + REPEAT_BACKOFF.wait(0), times: 0 }
     }
@@ -88,7 +88,7 @@ impl<K> Default for LogThrottle<K> {
 
 impl<K> LogThrottle<K> {
     /// Creates a throttle that tracks `keys_max` distinct lines. Use fewer than [`KEYS_MAX`] if
-    /// unauthenticated peers can cause new keys at will.
+    /// unauthenticated peers control the keys, because each new key is logged at once.
     pub fn of(keys_max: usize) -> Self {
         Self { lines: BTreeMap::new(), keys_max, overflow: None }
     }
@@ -168,13 +168,15 @@ mod tests {
         assert!(throttle.check("a", at(0)).is_some() && throttle.check("b", at(1)).is_some());
         assert!(throttle.check("a", at(2)).is_none());
         assert_eq!(throttle.check("a", at(70)).unwrap().unsaid, 1);
-        // The next repetition was due after 120 seconds, and the line was absent for another 120.
+        // The line counts as new again: its repetition was due 120 seconds after it was last
+        // logged, and it stayed absent for 120 more.
         assert_eq!(throttle.check("a", at(400)).unwrap().unsaid, 0);
         assert!(throttle.check("a", at(420)).is_none());
         assert!(throttle.check("a", at(460)).is_some(), "the backoff restarts at 60 seconds");
     }
 
-    /// Join attempts from 200 addresses must not cause 200 lines.
+    /// Once the key limit is reached, further keys share one counter. So join attempts from 200
+    /// addresses, for example, do not cause 200 log lines.
     #[test]
     fn small_key_limit_bounds_the_lines_logged() {
         let mut throttle = LogThrottle::of(8);

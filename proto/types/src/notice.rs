@@ -28,7 +28,8 @@ pub enum NoticeKind {
     Copy,
     /// This node is no longer a member of the cluster.
     Ended,
-    /// A member has requested this node's removal, which awaits another member's vote.
+    /// A member has requested this node's removal from the cluster. The removal needs a second
+    /// member's vote.
     Removal,
     /// This node reaches few or no members, probably because of its own network.
     Peers,
@@ -45,11 +46,13 @@ pub enum NoticeKind {
     Descriptors,
     /// This node's clock is skewed.
     Clock,
-    /// Members do not accept this node as a member, or two groups removed each other.
+    /// Some members do not recognize this node's membership, or two groups of nodes have removed
+    /// each other.
     Contested,
     /// A member equivocated: it signed two different changes with the same sequence number.
     Contradiction,
-    /// This node, or another member, was admitted beyond the number of uses of an invitation.
+    /// This node or another member joined with an invitation that had already reached its use
+    /// limit.
     Invitation,
     /// This node's name belongs to another node.
     Name,
@@ -59,13 +62,14 @@ pub enum NoticeKind {
     Certificates,
     /// A guest engine on this node hangs or returns errors.
     Engines,
-    /// Settings are not reaching the programs on this node.
+    /// This node fails to deliver the settings to the local programs that read them.
     Mirror,
     /// A hook, a template, a storage or another consumer of settings fails on this node.
     Consumers,
     /// This node cannot send notifications to a target.
     Notify,
-    /// Some members do not exchange node metadata with this node, because there are too many.
+    /// The cluster is so large that this node exchanges node metadata with only some of the
+    /// members.
     Vitals,
     /// A member has been offline for so long that a lot of data cannot be garbage-collected.
     Away,

@@ -32,8 +32,8 @@ pub const MEASURED_FOR: Duration = Duration::from_secs(5 * 60);
 /// Longest time that a message is assumed to be queued on a busy host.
 const QUEUE_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Whether an offset measured from a one-way message could be caused by delay instead of the peer's
-/// clock. A delayed message makes its sender's clock appear behind; only a round trip bounds that
+/// Returns whether a clock offset measured from a one-way message could be explained by network
+/// delay. A delayed message makes its sender's clock appear behind; only a round trip bounds that
 /// error (RFC 5905, section 8).
 pub fn may_be_delay(ahead_ms: i64) -> bool {
     ahead_ms < 0 && (WARN_BELOW..QUEUE_DELAY_MAX).contains(&abs_offset(ahead_ms))
@@ -94,7 +94,7 @@ pub enum Level {
 struct OffsetSample {
     /// How far the peer's clock is ahead of ours.
     ahead_ms: i64,
-    /// When it was measured, on the clock of [`crate::time::Now::mono`].
+    /// When the offset was measured, on the clock of [`crate::time::Now::mono`].
     at: Duration,
 }
 
@@ -153,9 +153,9 @@ impl Skew {
         (peers > 0).then(|| Estimate { ahead_ms: self.behind_ms(false).saturating_neg(), peers })
     }
 
-    /// Returns the median of the peers' offsets, including this node's zero if `with_itself` is
-    /// set. Of two middle values it takes the one closer to zero, because a tie is not a majority
-    /// against this node.
+    /// Returns how far this node's clock is behind the median of its peers, in milliseconds. If
+    /// `with_itself` is set, this node counts in the median with an offset of zero. Of two middle
+    /// values it takes the one closer to zero, because a tie is not a majority against this node.
     fn behind_ms(&self, with_itself: bool) -> i64 {
         let mut ahead: Vec<i64> = self.peers.values().map(|m| m.ahead_ms).collect();
         ahead.extend(with_itself.then_some(0));

@@ -47,7 +47,7 @@ pub fn strip_bom(text: &str) -> &str {
     text.strip_prefix(BOM).unwrap_or(text)
 }
 
-/// Whether a line is blank or a comment.
+/// Returns whether a line is blank or a comment.
 pub fn is_blank_or_comment(line: &str) -> bool {
     let line = line.trim_start_matches(is_blank);
     line.is_empty() || line.starts_with(COMMENT)
@@ -66,7 +66,8 @@ pub fn join_wrapped_token(text: &str) -> String {
     lines.flat_map(str::chars).filter(|c| !is_blank(*c)).collect()
 }
 
-/// Whether a character is blank or invisible. Chat windows and web pages insert invisible ones.
+/// Returns whether a character is whitespace or invisible. Chat windows and web pages insert
+/// invisible characters into pasted text.
 fn is_blank(c: char) -> bool {
     let unseen = ['\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}', BOM];
     c.is_whitespace() || unseen.contains(&c)
@@ -84,7 +85,7 @@ pub fn url_encoded(text: &str, keep_slashes: bool) -> String {
 /// Decodes percent escapes and `+` in a query component. Returns `None` for an invalid escape or
 /// invalid UTF-8.
 pub fn url_decoded(text: &str) -> Option<String> {
-    // `percent_decode_str` would pass an invalid escape through.
+    // Reject invalid escapes first, because `percent_decode_str` would pass them through unchanged.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     if !text.split('%').skip(1).all(is_escape) {
         return None;

@@ -78,8 +78,8 @@ impl HybridClock {
     }
 
     /// Advances the clock to a remote timestamp. Returns `false` and leaves the clock unchanged if
-    /// it is more than [`DRIFT_MAX`] ahead of the wall clock; the change that carries it may still
-    /// be merged.
+    /// the timestamp is more than [`DRIFT_MAX`] ahead of the wall clock. The caller can still merge
+    /// the change that carries it.
     pub fn observe(&mut self, stamp: Hlc, now: Now) -> bool {
         let bound = now.wall_ms.saturating_add(DRIFT_MAX.as_millis() as u64);
         if stamp.wall_ms() > bound {

@@ -57,8 +57,8 @@ impl TokenBucket {
         self.tokens = (self.tokens + 1.0).min(limit.burst);
     }
 
-    /// Takes `count` tokens even if fewer are available. The debt must be repaid before the next
-    /// token can be taken.
+    /// Takes `count` tokens even if fewer are available, leaving a negative balance. Refills must
+    /// cover that debt before the next token can be taken.
     pub fn take_with_debt(&mut self, count: usize) {
         self.tokens -= count as f64;
     }

@@ -62,7 +62,7 @@ pub enum CliValueError {
     /// A JSON object has a duplicate key.
     #[error("{0}: one of the two values would be lost")]
     Twice(String),
-    /// A number in its JSON would be altered.
+    /// The JSON contains a number that cannot be stored without altering it.
     #[error("{0}; {hint}", hint = .0.hint())]
     Altered(LossyNumber),
 }
@@ -87,8 +87,8 @@ pub enum JsonInputError {
 /// [`JsonInputError`].
 pub fn parse_json_strict<T: DeserializeOwned>(json: &str) -> Result<T, JsonInputError> {
     let read = serde_json::from_str(json);
-    // serde_json refuses a number that is too large. `IgnoredAny` accepts it, so that such a number
-    // is named in the error.
+    // serde_json rejects a number that is too large as a syntax error. Parse again with
+    // `IgnoredAny`, which accepts it, so that the error can name that number.
     let whole = read.is_ok() || serde_json::from_str::<IgnoredAny>(json).is_ok();
     match find_lossy_number(json).filter(|_| whole) {
         Some(altered) => Err(altered.into()),
@@ -194,7 +194,8 @@ pub fn parse_cli_value(text: &str) -> Result<Value, CliValueError> {
     }
 }
 
-/// Whether `text` starts in a way that only JSON does. `[::1]:80`, `{{name}}` and `[a-z]` do not.
+/// Returns whether `text` starts in a way that only JSON does, so that a parse failure is an error
+/// and not a plain string. `[::1]:80`, `{{name}}` and `[a-z]` do not.
 fn looks_like_json(text: &str) -> bool {
     let text = text.trim_start();
     let second = text.get(1..).and_then(|rest| rest.trim_start().chars().next());
@@ -221,7 +222,8 @@ enum JsonPathSegment {
     Element(usize),
 }
 
-/// Finds the first number for which `kept(written, printed)` is false.
+/// Finds the first number in `json` that parsing would alter. The callback takes the number as
+/// written and as it would be printed, and returns whether they count as the same.
 fn find_altered_number(json: &str, kept: fn(&str, &str) -> bool) -> Option<LossyNumber> {
     let bytes = json.as_bytes();
     let mut steps: Vec<JsonPathSegment> = Vec::new();
@@ -280,7 +282,7 @@ fn altered_form(written: &str, kept: fn(&str, &str) -> bool) -> Option<Option<St
             let printed = number.to_string();
             (!kept(written, &printed)).then_some(Some(printed))
         }
-        // It is a valid JSON number, but too large for 64 bits.
+        // Parsing failed. If the text is still a valid JSON number, it is too large for 64 bits.
         Err(_) => serde_json::from_str::<IgnoredAny>(written).is_ok().then_some(None),
     }
 }
@@ -306,7 +308,8 @@ fn canonical_decimal(number: &str) -> (bool, String, i64) {
         None => (false, number),
     };
     let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
-    // A number with an exponent beyond 64 bits cannot be kept, so any large value will do.
+    // If the exponent overflows `i64`, use a huge value of the same sign. Such a number is rejected
+    // anyway, so the exact exponent does not matter.
     let beyond = if exponent.starts_with('-') { i64::MIN / 2 } else { i64::MAX / 2 };
     let exponent = exponent.strip_prefix('+').unwrap_or(exponent).parse().unwrap_or(beyond);
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -336,7 +339,8 @@ mod tests {
 
     use super::*;
 
-    /// A plain parse would silently keep only the last value of a duplicate key.
+    /// Duplicate keys must be rejected, because a plain parse would silently keep only the last
+    /// value.
     #[test]
     fn duplicate_keys_are_rejected_at_any_depth() {
         for twice in [r#"{"a":1,"a":2}"#, r#"[{"b":{"a":1,"c":[],"\u0061":1}}]"#] {

@@ -1,6 +1,7 @@
 //! An outbound HTTP request, built by the sans-IO core and sent by the agent.
 
-/// An HTTP request. Its URL, headers and body may contain secrets, so messages never quote them.
+/// An outbound HTTP request. Its URL, headers and body can contain secrets, so they must never
+/// appear in logs or error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WebRequest {
     /// The method, in uppercase.

@@ -62,7 +62,7 @@ fn bodies() -> Vec<u8> {
 }
 
 thread_local! {
-    /// The version and signature bytes of an honest change.
+    /// The version and signature bytes of a valid change. They are prepended to each fuzzed body.
     static START: Vec<u8> = samples()[0].bytes()[..HEAD].to_vec();
 }
 
@@ -76,8 +76,9 @@ fuzz_target!(
     init: write_seed_corpus([bodies()]),
     |data: &[u8]| {
         let mut changes: Vec<SignedChange> = pieces(data).filter_map(read).collect();
-        // Drop the order-dependent cases: an omitted value is accepted only once another change has
-        // superseded it, and of two changes with the same dot the first wins.
+        // Drop the changes whose result legitimately depends on the merge order. These are changes
+        // with an omitted value, which are accepted only after that value was superseded, and
+        // changes with a duplicate dot (ID), of which the first one wins.
         let mut dots = BTreeSet::new();
         changes.retain(|change| change.omitted_fields().next().is_none() && dots.insert(change.dot));
         let (one, other) = (merged(changes.iter()), merged(changes.iter().rev()));

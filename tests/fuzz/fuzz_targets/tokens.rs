@@ -9,7 +9,7 @@ use peerage_proto::id::TokenId;
 use peerage_proto::identity::Keypair;
 use peerage_proto::invitation::{Invitation, JoinInformation, Secret, Seed, Terms, progress};
 
-/// Returns valid samples.
+/// Returns valid Join Information, a join password and an API token, as seeds for the fuzzer.
 fn samples() -> Vec<Vec<u8>> {
     let issuer = Keypair::from_seed([1; 32]);
     let secret = Secret::new([7; 16]);

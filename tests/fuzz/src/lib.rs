@@ -48,7 +48,7 @@ pub fn write_seed_corpus(samples: impl IntoIterator<Item = Vec<u8>>) {
     }
 }
 
-/// Encodes one piece for [`pieces`].
+/// Prepends a two-byte length to `bytes`, so that [`pieces`] reads them as one piece.
 pub fn piece(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("samples are short").to_be_bytes();
     [&length, bytes].concat()

@@ -13,7 +13,7 @@ use crate::netlab::Namespace;
 
 const MANAGEMENT_PORT: u16 = 8055;
 
-/// The name server on port 53 of a host.
+/// A mock name server (pebble-challtestsrv) on port 53 of a test host.
 #[derive(Debug)]
 pub struct MockDns {
     _daemon: Daemon,

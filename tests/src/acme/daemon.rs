@@ -1,4 +1,4 @@
-//! Runs a third-party server as a process on a lab host.
+//! Runs a third-party server as a process in the network namespace of a test host.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpStream};
@@ -18,8 +18,8 @@ use crate::{eventually, process};
 pub(super) struct Daemon(Child);
 
 impl Daemon {
-    /// Returns the command for a server. It is stopped with SIGTERM, since nginx leaves its workers
-    /// behind on SIGKILL.
+    /// Returns a command that runs `program` and sends it SIGTERM when the spawning thread exits.
+    /// SIGKILL is not used, because nginx would leave its workers behind.
     pub(super) fn command(program: &str) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM", program]);

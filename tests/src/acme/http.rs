@@ -76,7 +76,8 @@ impl Message {
         stream.flush()
     }
 
-    /// Reads one message. The other end must not have sent the next one yet.
+    /// Reads one HTTP message. Pipelining is not supported: any bytes of a following message would
+    /// be lost.
     pub(super) fn read(stream: &mut impl Read, has_body: bool) -> io::Result<Self> {
         let stream = &mut BufReader::new(stream);
         let mut message = Self::new(read_line(stream)?, "");

@@ -33,7 +33,8 @@ impl Knot {
         Self::start(host, (address, 53).into(), "acl: [keyed]")
     }
 
-    /// Starts a secondary of this server. It is not notified, and lags until [`Knot::refresh`].
+    /// Starts a secondary name server for this server's zone. The secondary receives no NOTIFY, so
+    /// it stays out of date until [`Knot::refresh`] is called.
     pub fn secondary(&self) -> Self {
         Self::start(&self.host, (self.address.ip(), SECONDARY_PORT).into(), "master: primary")
     }
@@ -86,8 +87,8 @@ zone:
         knot
     }
 
-    /// Returns a shell function `update` that sends its arguments as one DNS update:
-    /// `update add NAME 1 TXT x`.
+    /// Returns the source of a shell function `update` that sends its arguments to this server as
+    /// one DNS update, such as `update add NAME 1 TXT x`.
     pub fn shell_function(&self) -> String {
         let (ip, name, key) = (self.address.ip(), Self::KEY_NAME, Self::KEY);
         format!(
@@ -108,7 +109,7 @@ zone:
         found.split_whitespace().map(|value| value.trim_matches('"').to_owned()).collect()
     }
 
-    /// Makes a secondary transfer the zone.
+    /// Makes this secondary server transfer the zone from its primary.
     pub fn refresh(&self) {
         self.run("knotc", &["-c", "config", "zone-retransfer"]);
     }

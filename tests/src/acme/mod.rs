@@ -1,8 +1,9 @@
-//! A fleet with a real CA, real name servers and real web servers, in network namespaces.
+//! A test cluster with a real ACME CA, name servers and web servers, in network namespaces.
 //!
-//! A [`AcmeSite`] has one host per node, and one more for pebble and DNS. Nodes reach pebble through
-//! the [`Front`], which adds what pebble 2.4 lacks and injects faults. All services use their
-//! standard ports, since each site has its own network.
+//! An [`AcmeSite`] has one host per node, and one more for DNS and for pebble, the test CA of Let's
+//! Encrypt. Nodes reach pebble through the [`Front`] proxy, which adds features that pebble 2.4
+//! lacks and injects faults. All services use their standard ports, since each site has its own
+//! network.
 
 mod challtestsrv;
 mod daemon;

@@ -1,4 +1,4 @@
-//! Runs nginx with a single server block on a lab host.
+//! Runs nginx with a single server block on a test host.
 
 use std::fs;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! pebble, the test CA of Let's Encrypt.
+//! Runs pebble, the ACME test CA of Let's Encrypt.
 
 use std::fs;
 use std::net::IpAddr;
@@ -34,7 +34,8 @@ impl Default for PebbleConfig {
     }
 }
 
-/// A running pebble. It resolves names through the name server on port 53 of its host.
+/// A running instance of pebble, the ACME test CA. It resolves names through the name server on
+/// port 53 of its host.
 #[derive(Debug)]
 pub struct Pebble {
     daemon: Option<Daemon>,
@@ -94,7 +95,7 @@ impl Pebble {
         self.folder.path().join("cert.pem")
     }
 
-    /// Returns the root of the issued certificates, in PEM.
+    /// Returns the root certificate under which pebble issues certificates, in PEM.
     pub fn root(&self) -> String {
         self.management_get("/roots/0").body
     }
@@ -104,7 +105,7 @@ impl Pebble {
         self.management_get(&format!("/cert-status-by-serial/{serial}")).json()
     }
 
-    /// Counts the log lines that contain all of `words`.
+    /// Counts the lines of pebble's log that contain all of `substrings`.
     pub fn count_log_lines(&self, words: &[&str]) -> usize {
         let log = fs::read_to_string(self.folder.path().join("log")).expect("it has a log");
         log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()

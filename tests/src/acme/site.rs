@@ -1,4 +1,5 @@
-//! An ACME test environment: a fleet with its helpers, a CA and a name server.
+//! An ACME test environment: a cluster whose nodes run privileged helpers, together with a CA and a
+//! name server.
 
 use std::fs;
 use std::net::IpAddr;
@@ -18,19 +19,21 @@ use crate::helper::{HelperHost, HelperProcess};
 use crate::skip::require_programs;
 use crate::{Fleet, Lab, Layout, ProcessOutput};
 
-/// Options for a [`AcmeSite`].
+/// Options for an [`AcmeSite`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SiteOptions {
-    /// Pebble's settings.
+    /// The settings of pebble, the test CA.
     pub policy: PebbleConfig,
     /// Extra behaviour that the CA proxy adds to pebble.
     pub proxy_options: CaFeatures,
-    /// Whether Knot serves DNS and challenges are solved through RFC 2136. Otherwise they use
-    /// HTTP-01 on port 80, and a name without records resolves to the first node.
+    /// If true, Knot serves DNS and the nodes solve DNS-01 challenges through RFC 2136 updates. If
+    /// false, they solve HTTP-01 challenges on port 80, and a name without records resolves to the
+    /// first node.
     pub has_knot: bool,
 }
 
-/// A cluster configured with the ACME account `ca` and the challenge plugin `usual`.
+/// A test cluster with its own CA and name server. It is configured with an ACME account named `ca`
+/// and a challenge plugin named `usual`.
 #[derive(Debug)]
 pub struct AcmeSite {
     /// The nodes. Node `i` runs on host `i`.
@@ -38,25 +41,26 @@ pub struct AcmeSite {
     helpers: Vec<HelperProcess>,
     /// The proxy through which the nodes reach the CA.
     pub front: Front,
-    /// The CA.
+    /// The test CA.
     pub pebble: Pebble,
     dns: Option<MockDns>,
     knot: Option<Knot>,
-    /// The hosts. The last one runs the CA and the name server.
+    /// The network namespaces that act as hosts. The last one runs the CA and the name server.
     pub lab: Lab,
-    /// The path at which each node's helper sees that node's private directory.
+    /// A path that is the same on all nodes. Each node's privileged helper sees that node's own
+    /// directory mounted there.
     mount_point: TempDir,
 }
 
 impl AcmeSite {
-    /// Creates a site with default options. Prints a notice and returns `None` if this machine
-    /// cannot run one.
+    /// Creates an ACME test environment with default options. Prints a skip message and returns
+    /// `None` if this machine cannot run one.
     pub fn of(nodes: usize) -> Option<Self> {
         Self::with_options(nodes, SiteOptions::default())
     }
 
-    /// Like [`AcmeSite::of`], with options. No account is registered if the CA requires external
-    /// account binding.
+    /// Creates an ACME test environment like [`AcmeSite::of`], with options. No account is
+    /// registered if the CA requires external account binding.
     pub fn with_options(nodes: usize, setup: SiteOptions) -> Option<Self> {
         let for_dns: &[_] =
             if setup.has_knot { &["knotd", "kdig"] } else { &["pebble-challtestsrv"] };
@@ -94,12 +98,12 @@ impl AcmeSite {
         Some(site)
     }
 
-    /// Returns the name server of a site without Knot.
+    /// Returns the mock name server. Panics if the environment uses Knot instead.
     pub fn dns(&self) -> &MockDns {
         self.dns.as_ref().expect("the site has no Knot")
     }
 
-    /// Returns the name server of a site with Knot.
+    /// Returns the Knot name server. Panics if the environment does not use Knot.
     pub fn knot(&self) -> &Knot {
         self.knot.as_ref().expect("the site has Knot")
     }
@@ -124,8 +128,8 @@ impl AcmeSite {
         (0..self.fleet.len()).find(|node| self.address(*node) == address).expect("a node has it")
     }
 
-    /// Writes helper.toml on all nodes, allowing port 80, the node's directory and its webroot
-    /// `www`, plus `more`.
+    /// Writes the privileged helper's allowlist on all nodes. It allows port 80, the node's
+    /// directory and its webroot `www`, followed by the TOML in `extra_entries`.
     pub fn allow(&self, more: &str) {
         let folder = self.mount_point.path().display();
         let list = format!(
@@ -135,17 +139,20 @@ impl AcmeSite {
         self.helpers.iter().for_each(|helper| helper.set_allowlist(&list));
     }
 
-    /// Returns a path in the per-node directory, as it is written in the settings.
+    /// Returns `path` below the mount point at which each node's helper sees its own directory. The
+    /// settings refer to files by this path.
     pub fn mounted_path(&self, path: &str) -> PathBuf {
         self.mount_point.path().join(path)
     }
 
-    /// Returns the real location of such a path for one node.
+    /// Returns where a path relative to a node's mounted directory is really stored, so that the
+    /// test can access it.
     pub fn file(&self, node: usize, path: &str) -> PathBuf {
         self.fleet[node].file("files").join(path)
     }
 
-    /// Reads the certificate that a node has deployed to this [directory](Site::folder).
+    /// Reads the certificate that a node has deployed to `folder`, which is relative to the node's
+    /// mounted directory.
     #[track_caller]
     pub fn deployed_cert(&self, node: usize, folder: &str) -> IssuedCert {
         let chain = fs::read_to_string(self.file(node, folder).join("current/fullchain.pem"));
@@ -172,7 +179,8 @@ impl AcmeSite {
         directory
     }
 
-    /// Adds a challenge plugin. `type` defaults to the site's challenge type.
+    /// Adds a challenge plugin. Its `type` defaults to `rfc2136` if Knot is running, and otherwise
+    /// to `standalone`.
     #[track_caller]
     pub fn add_plugin(&self, name: &str, fields: Value) {
         let (server, dns) = (self.ca_address(), [format!("{}:53", self.ca_address())]);

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use crate::Agent;
 use crate::wait::{LATER, eventually};
 
-/// Interval between polls, long enough to leave the CPU to the orders.
+/// Interval between polls. It is long enough that polling does not take CPU time away from the
+/// certificate orders.
 const POLL_INTERVAL: Duration = Duration::from_millis(60);
 
 impl Agent {
@@ -45,13 +46,14 @@ impl Agent {
         })
     }
 
-    /// Waits until all nodes of a certificate have deployed it.
+    /// Waits until a certificate is deployed on all nodes that it is meant for.
     #[track_caller]
     pub fn wait_valid(&self, name: &str) -> Cert {
         self.wait_for_cert(name, "is valid", |cert| cert.state == CertState::Valid)
     }
 
-    /// Waits until all instances of a certificate are replaced and deployed.
+    /// Waits until every node has replaced the certificate `old` with a newly issued one and
+    /// deployed it.
     #[track_caller]
     pub fn wait_renewed(&self, old: &Cert) -> Cert {
         self.wait_for_cert(&old.name, "is renewed", |cert| {
@@ -61,7 +63,7 @@ impl Agent {
         })
     }
 
-    /// Waits until a certificate is in `state`, with a reason that contains `words`.
+    /// Waits until a certificate is in `state`, with a reason that contains `expected_reason`.
     #[track_caller]
     pub fn wait_cert_error(&self, name: &str, state: CertState, words: &str) -> Cert {
         self.wait_for_cert(name, &format!("is {state:?} with {words:?}"), |cert| {
@@ -70,8 +72,8 @@ impl Agent {
     }
 }
 
-/// Returns the serial number of a certificate's first instance, or an empty string if none is
-/// issued.
+/// Returns the serial number of the issued certificate, or an empty string if none is issued. If
+/// each node has its own certificate, the first one is used.
 pub fn serial(cert: &Cert) -> &str {
     cert.instances.first().and_then(|it| it.leaf.as_ref()).map_or("", |leaf| &leaf.serial)
 }

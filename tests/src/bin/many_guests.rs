@@ -1,5 +1,6 @@
-//! Benchmarks guests: the tree and the guest list of a large cluster, change propagation, inventory
-//! replication, and idle cost with real engines.
+//! Benchmarks the guest (VM and container) inventory: listing the guests of a large cluster,
+//! propagating changes, replicating inventories, and the idle cost with real engines such as
+//! Docker.
 
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -16,8 +17,8 @@ use peerage_tests::{Agent, Browser, Fleet};
 /// Number of guests per node.
 const GUESTS: usize = 50;
 
-/// Measure the cost of guests. Real engines are included if this machine can run the real-host
-/// tests.
+/// Measure the cost of tracking VMs and containers. Real engines such as Docker are included if
+/// this machine can run the tests on real hosts.
 #[derive(Parser)]
 struct Options {
     /// Number of agents, each with a mock dockerd of 50 containers
@@ -58,7 +59,8 @@ fn measure_large_cluster(nodes: usize) {
     let fleet = Fleet::create_from(
         engines.iter().enumerate().map(|(at, it)| it.agent(&format!("pve-{}", at + 1))).collect(),
     );
-    // Wait until the joins are over and all inventories are replicated.
+    // Wait until the joins are over and each node's guest inventory has been replicated to other
+    // nodes.
     thread::sleep(Duration::from_secs(20));
     let all = nodes * GUESTS;
     let tree = |agent: &Agent| {
@@ -102,8 +104,8 @@ fn measure_large_cluster(nodes: usize) {
     }
 }
 
-/// Returns the time to the last byte of a response, and the response. It is not parsed, to exclude
-/// the benchmark's own time.
+/// Sends a GET request, and returns the time until the last byte of the response together with the
+/// raw response. The response is not parsed, so that parsing time is not measured.
 fn timed_get(agent: &Agent, path: &str) -> (Duration, String) {
     use std::io::{Read as _, Write as _};
     let mut stream =
@@ -127,7 +129,9 @@ fn measure_simulated() {
     }
 }
 
-/// Compares two real hosts: one with a guest in each engine, and one with guests turned off.
+/// Measures how soon a killed guest is noticed, and compares the idle cost of two real hosts: one
+/// runs a guest in each engine (Docker, libvirt and so on), and the other has guest support turned
+/// off.
 fn measure_real_engines(kit: &HostKit, idle: Duration) {
     let site = Site::with_cluster(kit, 2);
     let (host, other) = (&site[0], &site[1]);

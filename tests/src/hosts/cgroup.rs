@@ -1,5 +1,6 @@
-//! The cgroups of a host. Its init needs its own cgroup in every hierarchy that systemd uses, which
-//! also lets tests find and freeze all of the host's processes.
+//! The cgroups of a container that acts as a test host. The container's systemd needs its own
+//! cgroup in every hierarchy that it uses. The cgroups also let tests find and freeze all of the
+//! host's processes.
 
 use std::fs;
 use std::io;
@@ -37,11 +38,11 @@ pub(super) fn hierarchies() -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-/// The cgroups of one host, removed on drop. Their processes must have exited or be exiting by
-/// then.
+/// The cgroups of one test host. They are removed on drop, by which time the host's processes must
+/// have exited or be exiting.
 #[derive(Debug)]
 pub struct Cgroups {
-    /// One in each hierarchy, the unified one first.
+    /// The host's cgroup directory in each hierarchy, with the unified (v2) hierarchy first.
     folders: Vec<PathBuf>,
 }
 
@@ -100,7 +101,8 @@ impl Cgroups {
 impl Drop for Cgroups {
     fn drop(&mut self) {
         for folder in &self.folders {
-            // A host's last processes may outlive its init.
+            // Retry the removal, because some of the host's processes can still be exiting after
+            // its init has ended.
             for _ in 0..REMOVE_ATTEMPTS_MAX {
                 if remove(folder).is_ok() {
                     break;

@@ -12,8 +12,8 @@ use rustix::ioctl::{self, opcode};
 use super::kit::system;
 use crate::wait::POLL;
 
-/// Maximum number of unmount attempts. A host that has just exited keeps the mount busy for a
-/// while.
+/// Maximum number of unmount attempts. Retries are needed because a host that has just exited keeps
+/// the mount busy for a while.
 const UNMOUNTS_MAX: u32 = 500;
 
 /// A host's root file system, unmounted on drop.
@@ -86,7 +86,8 @@ impl Volume {
     /// [`Volume::restore`].
     #[allow(unsafe_code)]
     pub fn cut_power(&self) {
-        /// `EXT4_IOC_SHUTDOWN`, without writing the file system's own journal first.
+        /// The `EXT4_IOC_SHUTDOWN` ioctl, and its flag for shutting down without flushing the file
+        /// system's journal.
         const SHUTDOWN: ioctl::Opcode = opcode::read::<u32>(b'X', 125);
         const WITHOUT_FLUSH: u32 = 2;
         let folder = File::open(&self.mounted).expect("a mounted folder opens");
@@ -104,8 +105,8 @@ impl Volume {
     /// If the mount fails.
     pub fn restore(&mut self) {
         unmount(&self.mounted);
-        // Other hosts may still hold the mount, which keeps the file system that was shut down
-        // alive. So the volume goes on with a copy of what had reached the disk.
+        // Mount a copy of the image file. Other test hosts might still hold the old mount, which
+        // keeps the shut-down file system on the original image in use.
         let image = self.image.with_extension(format!("after-{}", super::kit::unique_name()));
         fs::copy(&self.image, &image).expect("a folder of the test can be written");
         self.image = image;

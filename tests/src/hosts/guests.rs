@@ -1,22 +1,24 @@
-//! Guests of real engines, on a host of [`HostKit::with_engines`](super::HostKit::with_engines).
+//! Test helpers for VMs and containers that run in real engines such as Docker and libvirt, on a
+//! host created by [`HostKit::with_engines`](super::HostKit::with_engines).
 
 use serde_json::Value;
 
 use super::host::Host;
 use crate::wait::{LATER, until};
 
-/// A real engine, with shell commands that manage its test guest without going through the agent.
+/// A real VM or container engine, with shell commands that manage its test guest without going
+/// through the agent.
 #[derive(Debug, Clone, Copy)]
 pub struct RealEngine {
     /// The engine's name.
     pub name: &'static str,
     /// The guest's name as the agent reports it.
     pub guest: &'static str,
-    /// Creates and starts the guest.
+    /// The shell command that creates and starts the guest.
     pub create: &'static str,
-    /// Prints the PID of the guest's init process.
+    /// The shell command that prints the PID of the guest's init process.
     pub pid: &'static str,
-    /// Prints the guest's ID and its state as the engine reports it.
+    /// The shell command that prints the guest's ID and its state as the engine reports it.
     pub id_and_state: &'static str,
 }
 
@@ -84,7 +86,7 @@ pub const ENGINES: [RealEngine; 7] = [
 ];
 
 impl Host {
-    /// Runs one of the commands of a [`RealEngine`].
+    /// Runs one of the shell commands of a [`RealEngine`] on this host, and returns its output.
     #[track_caller]
     pub fn engine_shell(&self, line: &str) -> String {
         self.shell(&format!("{AS_ADA}; {line}"))

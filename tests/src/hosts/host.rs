@@ -38,7 +38,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of journal lines printed when a test fails.
 const JOURNAL_LINES: &str = "40";
 
-/// The systemd-nspawn options that a host needs to run guests.
+/// The systemd-nspawn options that a host needs in order to run containers and virtual machines
+/// itself.
 const ENGINE_OPTIONS: [&str; 5] = [
     "--capability=all",
     "--system-call-filter=@keyring",
@@ -47,7 +48,9 @@ const ENGINE_OPTIONS: [&str; 5] = [
     "--bind=/dev/net/tun",
 ];
 
-/// Directories in which engines create overlay mounts, which cannot be on the host's overlay root.
+/// Storage directories of container engines such as Docker. They are bind-mounted from outside,
+/// because the engines cannot create overlay mounts on top of the host's root, which is itself an
+/// overlay.
 const OVERLAY_DIRS: [&str; 3] = ["/var/lib/containers", "/var/lib/docker", "/home"];
 
 /// A host, powered on or off. It is destroyed on drop.
@@ -63,7 +66,8 @@ pub struct Host {
     has_engines: bool,
     volume: Option<Volume>,
     disk: Disk,
-    // Last, so that it is removed when nothing is mounted in it any more.
+    // This field is declared last so that it is dropped last, after everything in the directory has
+    // been unmounted.
     home: TempDir,
 }
 
@@ -134,7 +138,7 @@ impl Host {
             .arg(format!("--machine={}", self.machine))
             .arg(format!("--hostname={}", self.name))
             .arg(format!("--network-namespace-path={}", self.namespace.path()))
-            // For the firewall of its own network namespace.
+            // The host needs this capability to configure the firewall in its network namespace.
             .arg("--capability=CAP_NET_ADMIN")
             .arg("--directory")
             .arg(self.disk.root());
@@ -345,7 +349,7 @@ impl Host {
         events.map(|event| event["message"].as_str().unwrap_or_default().to_owned()).collect()
     }
 
-    /// Waits until the container has ended.
+    /// Waits until the container has exited, and returns its exit status.
     fn wait_off(&mut self) -> ExitStatus {
         self.init = None;
         let mut container = self.container.take().expect("it is on");

@@ -1,4 +1,5 @@
-//! The prerequisites for booting real hosts.
+//! The prerequisites for booting test hosts (systemd-nspawn containers): an image, the Debian
+//! package and system tools.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -13,8 +14,8 @@ use crate::skip::{fail_missing, report_skip, require_programs};
 const PACKAGE: &str = "PEERAGE_DEB";
 const IMAGE: &str = "PEERAGE_HOST_IMAGE";
 
-/// Environment variable with the path of the image that contains guest engines (see
-/// `.ci/host-image`).
+/// Environment variable with the path of the host image that has container and VM engines installed
+/// (see `.ci/host-image`).
 const ENGINES_IMAGE: &str = "PEERAGE_ENGINES_IMAGE";
 
 /// The programs required to run a host.
@@ -72,7 +73,7 @@ impl HostKit {
     }
 }
 
-/// Checks that this machine has what hosts need.
+/// Checks that this machine can boot test hosts, which requires root and usable cgroup hierarchies.
 fn check_support() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("only root can boot them".into());

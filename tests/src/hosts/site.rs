@@ -96,7 +96,8 @@ impl Site {
     pub fn wait_for_state(&self, name: &str, states: &[&str], timeout: Duration) {
         eventually(&format!("all see {name} {}", states.join(" or ")), timeout, || {
             self.check_each(|host| {
-                // The host in question may be unable to respond.
+                // Skip the member that we are waiting for, since it might be down and unable to
+                // respond.
                 if host.name() == name {
                     return Ok(());
                 }

@@ -57,7 +57,7 @@ impl Layout {
         Self { families, ..self }
     }
 
-    /// Returns the addresses of the host with this number, by network.
+    /// Returns the IP addresses, on all networks, of the host whose addresses end in `number`.
     pub(super) fn addresses(&self, number: u16) -> Vec<IpAddr> {
         (0..self.networks).flat_map(|network| self.addresses_on(network, number)).collect()
     }
@@ -107,8 +107,8 @@ impl Layout {
         let mut commands = String::new();
         for network in 0..self.networks {
             if !self.addresses_on(network, number).into_iter().any(|address| address.is_ipv6()) {
-                // With a link-local address, each host would keep sending router solicitations to
-                // all others.
+                // Disable IPv6 link-local addresses on an IPv4-only network. Otherwise each host
+                // would keep sending router solicitations to all the others.
                 push_line(
                     &mut commands,
                     format_args!("link set {} addrgenmode none", interface_name(network)),
@@ -163,7 +163,7 @@ impl Layout {
     }
 }
 
-/// Returns the initial host part of a host's addresses.
+/// Returns the number that initially forms the last two bytes of a host's IP addresses.
 pub(super) fn first_number(host: usize) -> u16 {
     u16::try_from(host + 1).expect("hosts are bounded")
 }

@@ -34,7 +34,7 @@ pub struct Lab {
     /// The namespace of the bridges.
     switch: Arc<Namespace>,
     hosts: Vec<Arc<Namespace>>,
-    /// The host part of each host's addresses.
+    /// For each host, the number that forms the last two bytes of its IP addresses.
     numbers: Vec<u16>,
     faults: Vec<NetworkFault>,
 }
@@ -132,7 +132,8 @@ impl Lab {
         self.inject(NetworkFault::Partition(sides.iter().map(|side| side.to_vec()).collect()));
     }
 
-    /// Clears all faults from [`Lab::inject`] and [`Lab::partition`]. Cut links stay down.
+    /// Clears all faults from [`Lab::inject`] and [`Lab::partition`]. Links taken down by
+    /// [`Lab::cut_link`] stay down.
     pub fn heal(&mut self) {
         self.faults.clear();
         self.apply_faults();
@@ -151,7 +152,8 @@ impl Lab {
     /// Creates an MTU black hole: IP packets to and from `host` that are larger than `bytes` are
     /// dropped silently, without an ICMP error.
     pub fn set_path_mtu(&self, host: usize, network: usize, bytes: u32) {
-        // Disable GSO, or a batch of packets would pass as one, whatever its size.
+        // Disable generic segmentation offload (GSO). Otherwise a batch of packets would cross the
+        // bridge as one unit and bypass the MTU check.
         for namespace in &self.hosts {
             let done = namespace.ip(&layout::disable_gso_commands(network));
             done.expect("a card sends packet by packet");
@@ -168,7 +170,7 @@ impl Lab {
         done.expect("a card takes an MTU");
     }
 
-    /// Changes the host part of a host's addresses to `number`.
+    /// Gives a host new IP addresses, whose last two bytes are `number`.
     ///
     /// # Panics
     /// If another host has that number.

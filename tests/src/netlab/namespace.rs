@@ -69,8 +69,8 @@ impl Namespace {
         unsafe { command.pre_exec(move_in) };
     }
 
-    /// Bind-mounts `path` at `seen_as` for this command only. Later writes are visible too.
-    /// Requires root.
+    /// Bind-mounts `path` at `seen_as` in a private mount namespace for `command`. The command also
+    /// sees later writes to `path`. Requires root.
     ///
     /// # Panics
     /// If a path contains a NUL byte.
@@ -145,7 +145,8 @@ impl Namespace {
         self.enter(&mut command);
         let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
         let mut input = child.stdin.take().expect("it was piped");
-        // A tool that stops at an error leaves the rest unread; its stderr reports the cause.
+        // Ignore write errors. A tool that fails closes its stdin early, and its stderr reports the
+        // actual cause.
         let _ = input.write_all(script.as_bytes());
         drop(input);
         let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;

@@ -21,11 +21,12 @@ pub struct Disk {
     signed_heads: BTreeMap<Writer, SignedHead>,
     watermark: GcWatermark,
     covered: VersionVector,
-    /// Changes above a sequence gap that were stored when their writers were closed.
+    /// Changes that were stored out of order, with an earlier sequence number missing, at the time
+    /// when a GC round closed their writer (declared that it makes no more changes).
     closed_above_gaps: BTreeSet<Dot>,
     commits: u64,
     removed: BTreeSet<NodeId>,
-    /// Whether the node has joined. Stored separately from the replica.
+    /// Whether the node has joined the cluster. This flag is stored separately from the replica.
     pub joined: bool,
 }
 
@@ -77,8 +78,8 @@ impl Disk {
             || self.closed_above_gaps.contains(dot)
     }
 
-    /// Returns whether a change's writer is closed. After a resync the disk no longer records which
-    /// changes such a writer made.
+    /// Returns whether a GC round has closed the writer of `dot`, so that it makes no more changes.
+    /// After a resync, the disk no longer records the individual changes of a closed writer.
     pub fn has_closed(&self, dot: &Dot) -> bool {
         self.watermark.has_closed(&dot.writer)
     }
@@ -94,12 +95,14 @@ impl Disk {
         self.commits
     }
 
-    /// Returns, for each writer, the sequence number up to which there is no gap.
+    /// Returns the version vector of this disk: for each writer, the highest sequence number up to
+    /// which no change is missing.
     pub fn covered(&self) -> &VersionVector {
         &self.covered
     }
 
-    /// Returns the stored changes above [`Disk::covered`], in order.
+    /// Returns the IDs of the changes that were stored out of order, that is, beyond
+    /// [`Disk::covered`].
     pub fn above_gaps(&self) -> impl Iterator<Item = &Dot> {
         self.changes.keys().filter(|dot| !self.covered.covers(dot))
     }

@@ -63,7 +63,8 @@ pub struct Host {
     pub disk_fails: bool,
     runs: u64,
     baseline: DurableBaseline,
-    /// The removals that the running process knows of, stored or not.
+    /// The removed nodes that the running process knows about, whether or not their removal is on
+    /// disk yet.
     known_removed: BTreeSet<NodeId>,
 }
 
@@ -113,7 +114,8 @@ impl Host {
         self.process = Some(Process::new(self.runs, incarnation, replica, self.disk.joined, bug));
     }
 
-    /// Handles a failed commit: the agent reloads from disk and continues under a new incarnation.
+    /// Handles a failed commit. The agent reloads its replica from disk and continues with a new
+    /// incarnation (writer ID).
     pub fn fail_commit(&mut self, time_ms: u64, incarnation: u64, limits: Limits) {
         let stored = self.stored_replica(time_ms, limits);
         self.known_removed.clear();
@@ -122,8 +124,8 @@ impl Host {
         }
     }
 
-    /// Restores a disk snapshot while the agent is stopped. Later commits are no longer expected to
-    /// be there.
+    /// Restores a disk snapshot while the agent is stopped. Also resets the durability baseline, so
+    /// that losing the commits made after the snapshot is not a violation.
     pub fn roll_back(&mut self, image: Disk) {
         self.disk = image;
         self.baseline = DurableBaseline::default();
@@ -169,7 +171,8 @@ impl Host {
     fn check_disk(&mut self) -> Result<(), InvariantViolation> {
         let (disk, held) = (&self.disk, &self.baseline);
         let covered = disk.covered().dominates(&held.covered);
-        // A superseded change of a closed writer may be garbage-collected even above a gap.
+        // A change is allowed to be missing if a GC round has closed its writer, because GC can
+        // then drop superseded changes even if they were stored out of order.
         let holds = |dot: &Dot| disk.contains(dot) || disk.has_closed(dot);
         let kept = covered && held.above_gaps.iter().all(holds);
         ensure(Invariant::AcknowledgedMeansKept, kept, || {
@@ -187,8 +190,9 @@ impl Host {
         Ok(())
     }
 
-    /// Checks that everything an effect reveals is on disk. The admissions that vouch for the agent
-    /// are exempt, because other nodes wrote and stored them.
+    /// Checks that every change that `effect` sends, shows or acknowledges is already on disk. The
+    /// admission records attached to a message as membership proof are exempt, because other nodes
+    /// wrote and stored them.
     pub fn check_effect_is_durable(&self, effect: &Effect) -> Result<(), InvariantViolation> {
         let missing = match effect {
             Effect::Acknowledge(dot) if !self.disk.contains(dot) => {

@@ -1,7 +1,8 @@
 //! Deliberately injected bugs in the code around the core, which prove that the invariant checks
 //! can catch them.
 
-/// A bug in how the simulation drives the core. Each one violates an invariant, which a test names.
+/// A bug that the simulation deliberately introduces around the sans-IO core. For each bug, a test
+/// checks which invariant it violates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedBug {
     /// Changes are pushed before they are stored.
@@ -12,7 +13,8 @@ pub enum InjectedBug {
     ShowsBeforeCommit,
     /// The disk sometimes silently drops the last operation of a commit.
     DiskLies,
-    /// A node keeps its previous incarnation after a restart.
+    /// A node reuses its previous incarnation (writer ID) after a restart, instead of picking a new
+    /// one.
     ReusesIncarnation,
     /// A sync session that lost parts is treated as complete.
     AcceptsTruncatedSessions,

@@ -5,20 +5,23 @@ use std::fmt;
 /// An invariant of peerage. The first five are guarantees to users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// With at least two members, any node can be destroyed without losing anything but that node.
+    /// No node is special: in a cluster of two or more members, destroying any one node loses no
+    /// replicated data.
     Equality,
     /// An acknowledged write is on its node's disk, and reaches every reachable node.
     AcknowledgedMeansKept,
     /// An isolated node can read and write. After a partition heals, all nodes converge and no
     /// write is silently lost.
     AlwaysWritable,
-    /// Every node that knows of a removal rejects the removed node, and nothing restores it.
+    /// Every node that knows of a removal rejects the removed node, and no later write makes it a
+    /// member again.
     RemovedStaysRemoved,
     /// No two members have the same name; the earlier claim wins.
     NamesAreUnique,
-    /// Nothing is sent or shown before it is on disk.
+    /// A change is neither sent to peers nor shown to readers before it is on disk.
     CommitBeforeSend,
-    /// No two changes have the same dot, whatever happens to their writer's disk.
+    /// No two changes have the same dot (writer ID and sequence number), even if the writer's disk
+    /// fails or is rolled back.
     DotsAreUnique,
     /// An uninvited node is in no roster, and a revoked invitation admits no node.
     OnlyInvitedNodes,

@@ -23,7 +23,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The average cost per node.
 #[derive(Debug, Clone, Copy)]
 pub struct InventoryReplicationCost {
-    /// Bytes per second sent, as both owner and replica holder.
+    /// Bytes per second that a node sends, both to replicate its own inventory and to acknowledge
+    /// those of other nodes.
     pub bytes_per_second: f64,
     /// Size of one inventory, in bytes.
     pub inventory_bytes: usize,
@@ -31,8 +32,9 @@ pub struct InventoryReplicationCost {
     pub kept_max: usize,
 }
 
-/// Simulates `nodes` nodes with `guests` containers and `changes_per_day` changes each, for `span`.
-/// The initial offers after startup are not counted.
+/// Returns the replication cost of a simulated cluster over the duration `span`. Each of the
+/// `nodes` nodes has `guests` containers, and its inventory changes `changes_per_day` times a day.
+/// The initial replication at startup is not counted.
 pub fn replication_cost(
     nodes: usize,
     guests: usize,

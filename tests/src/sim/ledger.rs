@@ -17,7 +17,7 @@ pub struct Entry {
     pub change: SignedChange,
     /// The host that wrote it.
     pub writer: HostId,
-    /// The changes of the same document that the writer knew.
+    /// The changes to the same document that the writer had received when it wrote this change.
     pub knew: BTreeSet<Dot>,
     /// Whether the write was acknowledged to its caller.
     pub acknowledged: bool,
@@ -30,13 +30,15 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Returns the changes to `path` that a replica knows. Call it just before the replica writes.
+    /// Returns the recorded changes to `path` that `replica` has received. Call this just before
+    /// the replica writes, to capture the write's causal predecessors.
     pub fn known_to(&self, replica: &Replica, path: &Path) -> BTreeSet<Dot> {
         let of_path = self.entries.iter().filter(|(_, entry)| entry.change.path == *path);
         of_path.map(|(dot, _)| *dot).filter(|dot| replica.knows(dot)).collect()
     }
 
-    /// Records a change. Returns the earlier change with the same dot, if there is one.
+    /// Records a change. If a change with the same dot (unique ID) was already recorded, returns
+    /// that earlier change.
     pub fn record(
         &mut self,
         change: SignedChange,

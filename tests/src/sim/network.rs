@@ -32,7 +32,8 @@ pub struct Message {
     pub from: HostId,
     /// The receiver.
     pub to: HostId,
-    /// The sender's admission chain, for a receiver that does not know the sender yet.
+    /// The chain of admission records that proves the sender's membership, in case the receiver
+    /// does not know the sender yet.
     pub vouched: Vec<SignedChange>,
     /// The payload.
     pub body: Body,
@@ -45,36 +46,39 @@ pub enum Body {
     Push(SignedChange, u64),
     /// A request in a GC round.
     GcRequest(GcRequest),
-    /// The response in the GC round with this ID.
+    /// A response in a GC round, preceded by the ID of that round.
     GcResponse(u64, GcResponse),
     /// One part of an anti-entropy session. Parts are ordered as on a stream, and a session ends
     /// when either process does.
     Part {
         /// The session ID.
         session: u64,
-        /// The run number of the sending process.
+        /// Identifies the sending process among the successive agent processes on its host.
         from_run: u64,
-        /// The run number of the receiving process. `None` in the first part of a session, which
-        /// any run may answer.
+        /// Identifies the receiving process among the successive agent processes on its host.
+        /// `None` in the first part of a session, which is addressed to whichever process is
+        /// running.
         to_run: Option<u64>,
         /// The sequence number of this part in its direction, from 0.
         index: usize,
         /// The contents.
         part: Part,
     },
-    /// Notifies the receiver that this change removed it.
+    /// Notifies the receiver that it was removed from the cluster, by sending the change that
+    /// removed it.
     Refusal(SignedChange),
 }
 
-/// A part of an anti-entropy session. Each side sends an opening, then changes, then the end. If
-/// the GC watermarks differ, each side sends its latest GC certificates and opens again.
+/// One message of an anti-entropy session. Each side sends `Open`, then `Changes`, then `End`. If
+/// the GC watermarks differ, each side first sends its latest GC certificates and another `Open`.
 #[derive(Debug, Clone)]
 pub enum Part {
     /// A summary of the sender's state.
     Open(SyncSummary),
     /// The sender's latest GC certificates.
     GcCertificates(Vec<GcCertificate>),
-    /// The sender's GC watermark, for a node that resyncs.
+    /// The sender's GC watermark. It is sent to a peer that has to replace its state with the
+    /// sender's snapshot.
     Watermark(GcWatermark),
     /// Changes that the receiver lacks.
     Changes(Vec<SignedChange>),
@@ -119,7 +123,8 @@ pub struct Network {
     loss: u64,
     duplication: u64,
     reordering: u64,
-    /// Arrival time of the latest part, by session and sender.
+    /// Arrival time of the latest sync message, by session and sender. It is used to keep each
+    /// session's messages in order.
     last_parts: BTreeMap<(u64, HostId), u64>,
 }
 

@@ -37,8 +37,8 @@ impl VisibleDocument {
         Self { fields: fields.collect(), conflicts: conflicts.collect() }
     }
 
-    /// Computes the visible state from the `known` changes, by the definition in the module
-    /// documentation.
+    /// Computes the expected state of the document at `path` from the given set of changes, using
+    /// the reference model instead of a replica.
     pub fn by_definition(ledger: &Ledger, known: &BTreeSet<Dot>, path: &Path) -> Self {
         let written = ledger.entries().filter(|(_, entry)| entry.change.path == *path);
         let written: BTreeMap<Dot, &Entry> = written.map(|(dot, entry)| (*dot, entry)).collect();
@@ -114,8 +114,8 @@ impl VisibleDocument {
     }
 }
 
-/// Returns whether `change` causally follows `dot`, directly or through intermediate changes that
-/// `passes` accepts.
+/// Returns whether `change` causally follows `dot`, either directly or through a chain of changes
+/// that all satisfy the predicate.
 fn causally_follows(
     change: &Entry,
     dot: &Dot,

@@ -38,7 +38,8 @@ pub enum Loss {
 }
 
 impl Loss {
-    /// Returns the delay of a frame, or `None` if it is lost.
+    /// Returns a random network delay for one frame, including retransmissions, or `None` if the
+    /// frame is lost.
     fn hop_delay(self, rng: &mut StdRng) -> Option<Duration> {
         let resent = match self {
             Self::Packets(share) => (0..10).take_while(|_| rng.random_bool(share)).count(),
@@ -60,7 +61,8 @@ pub struct SpreadResult {
     pub all_within: Duration,
 }
 
-/// Returns a node's active view when all members are alive.
+/// Returns the active view (the peers that it keeps connections to) of node `me` when all members
+/// are alive.
 pub fn steady_active_view(me: NodeId, ring: &Ring) -> ActiveView {
     let mut overlay = Overlay::new(me, ACTIVE_VIEW_MAX);
     overlay.set_members(ring.clone(), |_| Presence::Alive);

@@ -61,7 +61,7 @@ struct Node {
     alive: usize,
     /// The nodes that this node has connected to.
     connected: BTreeSet<usize>,
-    /// This node's side of the partition.
+    /// Which of the two sides of a network partition this node is on.
     side: bool,
 }
 
@@ -105,7 +105,8 @@ pub struct SwimSim {
     false_downs: u64,
     /// When any node's count of live members last changed.
     changed: Duration,
-    /// The nodes whose packets the most recently killed agent's host has refused.
+    /// The nodes that have sent a packet to the most recently killed agent and got "port
+    /// unreachable" from its host.
     refused: BTreeSet<usize>,
 }
 
@@ -160,14 +161,15 @@ impl SwimSim {
         self.now = end;
     }
 
-    /// Runs until every running node considers `alive` others alive. Returns the time taken, or
-    /// `None` on timeout.
+    /// Runs the simulation until every running node sees exactly `alive` other nodes as alive.
+    /// Returns the time taken, or `None` on timeout.
     pub fn until_all_see(&mut self, alive: usize, timeout: Duration) -> Option<Duration> {
         let started = self.now;
         while self.nodes.iter().any(|node| node.up && node.alive != alive)
             || self.nodes.iter().all(|node| !node.up)
         {
-            // Checking all nodes after each event would take longer than the events.
+            // Process a batch of events between checks, because checking all nodes after each event
+            // would dominate the run time.
             for _ in 0..self.nodes.len() {
                 if self.now > started + timeout {
                     return None;
@@ -209,7 +211,7 @@ impl SwimSim {
         self.start(at);
     }
 
-    /// Returns the number of nodes that have sent to the most recently killed agent.
+    /// Returns the number of nodes that have sent a packet to the most recently killed agent.
     pub fn refused_count(&self) -> usize {
         self.refused.len()
     }

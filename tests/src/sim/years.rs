@@ -24,7 +24,7 @@ const FOUNDED_MS: u64 = 1_700_000_000_000;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// Number of documents that are rewritten.
+/// Number of distinct documents that the random writes go to.
 const DOCUMENTS: u64 = 12;
 
 /// One host, with its disk.
@@ -52,7 +52,8 @@ pub struct LongTermSim {
 pub struct StateSizes {
     /// Number of writers in the version vector.
     pub writers: usize,
-    /// Number of closed writers.
+    /// Number of writers that garbage collection has closed, meaning that they can make no more
+    /// changes.
     pub closed: usize,
     /// Size of the changes, in bytes.
     pub bytes: usize,
@@ -179,7 +180,7 @@ impl LongTermSim {
         }
     }
 
-    /// Syncs a host with another, in both directions.
+    /// Syncs `host` with the first online host, in both directions.
     fn catch_up(&mut self, host: usize) {
         let now = self.now();
         let from = self.hosts.iter().position(|h| !h.is_offline).filter(|from| *from != host);
@@ -207,8 +208,8 @@ impl LongTermSim {
         }
     }
 
-    /// Runs a GC round if all members are online. Returns the numbers of closed writers and
-    /// collected changes.
+    /// Runs a GC round if all members are online. Returns the number of writers that it closed
+    /// (marked as finished) and the number of changes that it dropped.
     pub fn run_gc_round(&mut self) -> Option<(usize, usize)> {
         if self.hosts.iter().any(|host| host.is_offline) {
             return None;

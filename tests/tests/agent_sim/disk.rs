@@ -23,8 +23,8 @@ pub(crate) struct SimulatedDisk {
     /// Whether the next commit fails.
     fail_next: Arc<AtomicBool>,
     commits: Arc<AtomicU64>,
-    /// Number of commits that only resolved an equivocation, detected with the hashes stored per
-    /// dot in `hashes`.
+    /// Number of commits that only stored a second, different change under an existing dot (an
+    /// equivocation). Such commits are detected with `hashes`.
     equivocation_commits: Arc<AtomicU64>,
     hashes: Arc<Mutex<BTreeMap<Dot, Vec<ChangeHash>>>>,
     /// With [`AgentSimBug::AcknowledgesBeforeCommit`], the writes that are acknowledged but not yet
@@ -53,8 +53,9 @@ impl SimulatedDisk {
 
     /// Returns the total number of commits, regardless of rollbacks.
     ///
-    /// Commits that only resolve an equivocation are excluded: if both changes are superseded, no
-    /// digest reveals the difference, and a sync session may resolve it at any later time.
+    /// Commits that only resolve an equivocation (two different changes with the same ID) are not
+    /// counted. They can legitimately happen in an idle cluster, because the digests do not differ
+    /// if both changes are superseded.
     pub(crate) fn commits(&self) -> u64 {
         self.commits.load(Ordering::Relaxed) - self.equivocation_commits.load(Ordering::Relaxed)
     }

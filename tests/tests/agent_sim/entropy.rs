@@ -55,8 +55,9 @@ fn fill_if_seeded(buffer: &mut [u8]) -> bool {
     })
 }
 
-/// Returns the address of the libc function that this binary overrides, cached in `found`. Uses no
-/// lock, because locks wait through `syscall`, which is itself overridden.
+/// Returns the address of libc's own definition of `symbol`, which this binary overrides, and
+/// caches it in the given atomic. It uses no lock, because locks wait through `syscall`, which is
+/// itself overridden.
 fn next_symbol(symbol: &CStr, found: &AtomicUsize) -> usize {
     match found.load(Ordering::Relaxed) {
         0 => {
@@ -89,8 +90,8 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -
     unsafe { transmute::<usize, Getrandom>(next)(buffer, len, flags) }
 }
 
-/// Overrides libc's `syscall`. The variadic arguments use the same registers as these parameters.
-/// Unused ones are passed on without being interpreted.
+/// Overrides libc's variadic `syscall`. Fixed parameters work because variadic arguments are passed
+/// in the same registers. Unused parameters are forwarded without being interpreted.
 ///
 /// # Safety
 /// As for `syscall(2)`.

@@ -43,7 +43,8 @@ const PORT: u16 = 4747;
 /// Wall-clock time at the start of every run, in milliseconds since the Unix epoch.
 const START_TIME_MS: i64 = 1_800_000_000_000;
 
-/// Maximum disk latency for each half of a commit, in milliseconds. One in ten is ten times slower.
+/// Maximum simulated disk latency, in milliseconds. It applies both before and after a commit is
+/// written. One delay in ten is ten times longer.
 const DISK_MS_MAX: u64 = 6;
 
 /// Timeout of a write that waits for other nodes, in seconds.
@@ -78,7 +79,8 @@ pub(crate) enum SimCommand {
     },
     Leave,
     Status,
-    /// Issued by the attacker on a compromised host, not by the operator.
+    /// Runs an attack from a compromised host. Unlike the other commands, it does not come from the
+    /// operator.
     Attack {
         attack: Attack,
         path: String,
@@ -157,7 +159,7 @@ pub(crate) struct Host {
     pub(crate) disk: SimulatedDisk,
     key: Keypair,
     seed: u64,
-    /// Maximum size of the agent's active view.
+    /// Maximum number of peers that the agent keeps connections to (its active view).
     connections: usize,
     skew_ms: Mutex<i64>,
     backups: PathBuf,

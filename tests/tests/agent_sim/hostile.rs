@@ -30,7 +30,8 @@ const FAR_FUTURE_SEQ: u64 = 1 << 50;
 /// An attack by a compromised member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Attack {
-    /// Supersedes all future writes of other nodes to a field.
+    /// Writes a change that claims to follow huge sequence numbers of all writers, in order to
+    /// supersede their future writes to the field.
     ClaimsTheFuture,
     /// Writes with the maximum timestamp.
     WritesInTheYear9999,
@@ -42,7 +43,7 @@ pub(crate) enum Attack {
     ForgesWatermark,
     /// Sends a forged GC certificate to all peers.
     ForgesGcCertificate,
-    /// Sends garbage.
+    /// Sends random bytes instead of a valid frame.
     SendsGarbage,
 }
 

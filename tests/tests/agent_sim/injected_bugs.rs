@@ -1,6 +1,7 @@
 //! Deliberately injected bugs, which verify that the invariant checkers work.
 
-/// An injected bug. Each one violates an invariant, which a test specifies.
+/// A bug that the simulation introduces on purpose. For each bug, a test checks which invariant it
+/// violates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AgentSimBug {
     /// The disk acknowledges a commit but writes it only with the next one, so a crash loses it.

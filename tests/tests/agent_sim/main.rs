@@ -55,8 +55,8 @@ const FAULT_PATTERNS: [&str; 14] = [
     "is asked to Attack",
 ];
 
-/// Number of runs from which every kind of fault must have occurred. The first seeds are known to
-/// cover all kinds, but produce different runs with `PEERAGE_SPARSE`.
+/// Minimum number of runs for which the test requires that every kind of fault has occurred. The
+/// sparse mode (`PEERAGE_SPARSE`) needs more, because the same seeds produce different runs there.
 const RUNS_FOR_ALL_FAULTS: u64 = 20;
 const SPARSE_RUNS_FOR_ALL_FAULTS: u64 = 200;
 
@@ -88,7 +88,8 @@ fn invariants_hold_in_every_scenario() {
     run_seeds(env_number("PEERAGE_SEEDS").unwrap_or(SEEDS), seconds);
 }
 
-/// Runs seeds starting at 0: for `seconds` if given, otherwise `seeds` of them.
+/// Runs simulations with consecutive seeds, starting at 0. Stops after the duration `seconds` if it
+/// is given, and otherwise after `seeds` runs.
 fn run_seeds(seeds: u64, seconds: Option<Duration>) {
     let started = Instant::now();
     let next = AtomicU64::new(0);
@@ -290,7 +291,7 @@ fn env_number(variable: &str) -> Option<u64> {
 mod system {
     use super::*;
 
-    /// Enough runs that every kind of fault must have been injected.
+    /// Runs enough seeds that every kind of fault must be injected at least once.
     #[test]
     fn invariants_hold_for_24_seeds() {
         run_seeds(24, None);

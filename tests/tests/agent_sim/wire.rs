@@ -27,7 +27,8 @@ const PACKET_BYTES_MAX: usize = 65_536;
 /// Offset basis and prime of 64-bit FNV-1a, applied here to words instead of bytes.
 const FNV: (u64, u64) = (0xcbf2_9ce4_8422_2325, 0x0000_0100_0000_01b3);
 
-/// The medium that all packets of a run pass through.
+/// The simulated network medium. It counts and hashes all packets of a run, and randomly drops or
+/// duplicates them.
 #[derive(Debug)]
 pub(crate) struct SimMedium {
     state: Mutex<SimMediumState>,
@@ -107,7 +108,8 @@ pub(crate) fn bind(medium: &Arc<SimMedium>) -> Bind {
         let socket = Arc::new(SimUdpSocket::bind(address, medium.clone())?);
         Ok(Underlay {
             socket,
-            // Dead simulated hosts send no ICMP errors.
+            // Use an empty source of ICMP errors, because the simulated network does not generate
+            // them.
             refusals: Refusals::default(),
             runtime: Arc::new(QuicRuntime),
             mtu_discovery: false,

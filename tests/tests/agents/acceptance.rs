@@ -9,9 +9,11 @@ use serde_json::{Value, json};
 /// Exit code for a refused command.
 const REFUSED: i32 = 4;
 
-/// Builds a running cluster of four in which a single-use invitation was used twice: by `pve-3` at
-/// `pve-1` while `pve-2` was down, then by `pve-4` at `pve-2` while `pve-1` and `pve-3` were down.
-/// Also returns a token that `pve-4` issued before it could know that it is surplus.
+/// Builds a cluster of four in which a single-use invitation was used twice. `pve-3` joined through
+/// `pve-1` while `pve-2` was down. Then `pve-4` joined through `pve-2` while `pve-1` and `pve-3`
+/// were down, so it exceeds the invitation's limit.
+///
+/// Also returns a token that `pve-4` issued before it could know that.
 fn fleet_with_surplus_node() -> (Fleet, String) {
     let mut fleet = Fleet::create(2);
     let token = fleet[0].invite(json!({"uses": 1}));
@@ -23,7 +25,8 @@ fn fleet_with_surplus_node() -> (Fleet, String) {
     fleet[1].restart();
     let fourth = Agent::start("pve-4");
     fourth.join(&token).expect("the second has not heard of the first to come");
-    // The token must also list `pve-2` as a seed, which has to refuse it just as `pve-4` does.
+    // Wait until `pve-4` sees `pve-2`, so that its token lists both as seeds. Both must later
+    // refuse that token.
     until("it sees the second", LATER, || fourth.state_of("pve-2"), |state| state == "alive");
     let of_fourth = fourth.invite(json!({"uses": "any"}));
     fleet[0].restart();
@@ -52,7 +55,8 @@ fn surplus_node_is_reported_and_cannot_invite_until_accepted() {
             assert_eq!(self::member_row(agent, other)["accepted"], true);
         }
         let events = || agent.cli(&["events"]).assert_exit(0).stdout;
-        // `pve-4` may have learned this before it started emitting events.
+        // Skip `pve-4`, which might have learned that it is unaccepted before it started emitting
+        // events.
         if agent.name() != "pve-4" {
             until("it is an event", LATER, events, |events| events.contains("unaccepted"));
         }
@@ -105,7 +109,8 @@ fn surplus_node_is_reported_and_cannot_invite_until_accepted() {
     fleet[0].cli(&["members"]).assert_exit(0);
 }
 
-/// `pve-4` issued the invitation before it could know that it is surplus.
+/// `pve-4` joined beyond its invitation's use limit, and issued an invitation of its own before it
+/// knew. That invitation must be refused until an administrator accepts `pve-4`.
 #[test]
 fn surplus_nodes_invitation_is_valid_again_once_accepted() {
     let (fleet, of_fourth) = fleet_with_surplus_node();

@@ -125,8 +125,9 @@ fn restore_creates_a_cluster_with_the_same_settings_and_users() {
     until("it has the settings", LATER, read, |fields| fields["size"] == 4);
 }
 
-/// Each side of a partition may fill a document up to the size limit of one write. The merged,
-/// oversized document must not prevent a restore, and must remain removable.
+/// Two nodes each write a large field to one document while partitioned, so the merged document
+/// exceeds the size limit of a write. A restore must skip and report it, and it must still be
+/// possible to delete it.
 #[test]
 fn restore_reports_skipped_oversized_and_conflicting_data() {
     let mut fleet = Fleet::create(2);
@@ -257,8 +258,8 @@ fn remote_backup_works_but_excludes_private_keys() {
     assert!(!keys.exists());
 }
 
-/// The node recovers its post-backup writes from the other members, and its new writes are not
-/// mistaken for changes that they already know.
+/// A node restored from a backup with its keys must fetch its own later writes from the other
+/// members. Its new writes must not be mistaken for those.
 #[test]
 fn identity_restore_recovers_the_node_and_its_later_writes() {
     let mut fleet = Fleet::create(3);
@@ -335,8 +336,8 @@ fn refusals_suggest_a_remedy_and_change_nothing() {
         refused.assert_stderr(&["is damaged", "take another backup"]);
         alone.cli(&["settings", "list", "--in", other.to_str().unwrap()]).assert_exit(REFUSED);
     }
-    // The format version is at offset 14, and the first eight bytes of the checksum are at offset
-    // 56.
+    // Rewrite the header to claim a newer format. The version is at offset 14, and the first eight
+    // bytes of the header's checksum are at offset 56.
     let mut newer = whole.clone();
     newer[15] = 2;
     let sum = Sha256::digest(&newer[..56]);
@@ -373,7 +374,7 @@ fn restore(agent: &Agent, file: &Path, more: &[&str]) -> ProcessOutput {
     agent.cli(&[&["restore", file.to_str().unwrap()], more].concat())
 }
 
-/// Asserts that the agent's events contain `words`.
+/// Asserts that the agent's event log contains the given text.
 #[track_caller]
 fn assert_event(agent: &Agent, words: &str) {
     let events = agent.cli(&["events"]).assert_exit(0).stdout;
@@ -391,8 +392,8 @@ mod system {
     /// The UID and GID of an unprivileged user.
     const NOBODY: u32 = 65534;
 
-    /// On a packaged host the data directory belongs to the agent's user, who cannot read root's
-    /// backup file.
+    /// With the Debian package, the data directory belongs to the agent's user, while only root can
+    /// read the backup. A restore run by root must leave the files owned by the agent's user.
     #[test]
     fn restore_as_root_keeps_the_data_directorys_owner() {
         if !rustix::process::geteuid().is_root() {

@@ -8,8 +8,8 @@ use peerage_tests::compromised::{CompromisedMember, DialPolicy, now};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet};
 
-/// Timeout for a node to assess its clock after a change. It queries the others immediately, and
-/// again after about a minute if a response is late.
+/// Timeout for a node to notice that its clock skew has changed. It is this long because a node
+/// that gets a late clock reading from a peer only asks again after about a minute.
 const SKEW_CHECK_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Long enough for every agent to have checked its clock several times.
@@ -23,7 +23,8 @@ fn future_clock_reading_warns_but_delayed_one_does_not() {
     let ask = |ahead_ms| {
         let wall_ms = now().wall_ms.saturating_add_signed(ahead_ms);
         let (node, question) = (peer.others()[0], ClockReading { wall_ms }.encode());
-        // The agent closes the connection when it declares the peer down.
+        // Reconnect first, because the agent closes the connection whenever it declares this peer
+        // down.
         let _ = peer.try_connect();
         peer.block_on(peer.mesh().request(node, StreamKind::Clock, &question, LATER)).is_ok()
     };
@@ -96,7 +97,8 @@ mod system {
         assert_eq!(reported.len(), 2, "one warning and one all-clear: {reported:?}");
     }
 
-    /// The other nodes' hellos look like delayed messages, so the node has to query their clocks.
+    /// To a node whose clock is fast, the timestamps in its peers' handshakes just look delayed. It
+    /// must query their clocks to detect the skew.
     #[test]
     fn node_starting_with_a_fast_clock_is_warned() {
         let library = faketime::library();
@@ -170,8 +172,9 @@ mod system {
         fleet.wait_for_fields("by/pve-2", &json!({"x": 1}));
     }
 
-    /// A seed with a wrong clock must not blame the joiner's clock or the token's expiry, and the
-    /// joiner must try other seeds.
+    /// A seed (the member that a new node contacts) whose own clock is wrong must say so, instead
+    /// of blaming the new node's clock or an expired token. The new node must then try the other
+    /// seeds.
     #[test]
     fn seed_with_a_wrong_clock_does_not_block_joins() {
         let library = faketime::library();
@@ -200,7 +203,8 @@ mod system {
         fleet.wait_all_alive();
     }
 
-    /// With two members it is unknown whose clock is wrong, so each trusts its own.
+    /// With only two members, neither can determine whose clock is wrong. The one with the wrong
+    /// clock therefore refuses the new node, which must then join through the other.
     #[test]
     fn joiner_refused_for_skew_is_admitted_by_the_next_seed() {
         let library = faketime::library();
@@ -246,7 +250,8 @@ mod system {
             fleet[3].restart();
 
             let removed = fleet.take(3);
-            // The agent briefly stops responding when its membership ends.
+            // Tolerate request errors, because the agent briefly stops responding when its
+            // membership ends.
             let status = || removed.client().get("status").unwrap_or_default();
             let state = || status()["node"]["state"].clone();
             until("it is notified", LATER, state, |state| state == "removed");
@@ -286,7 +291,8 @@ mod system {
         assert!(at_ms <= now_ms + 60_000, "{stamp} is {} ms ahead", at_ms.saturating_sub(now_ms));
     }
 
-    /// The monotonic clock is unaffected, so timers fire on time and no node is declared down.
+    /// Wall-clock jumps must not get any node declared down, because timers use the monotonic
+    /// clock.
     #[test]
     fn clock_jumps_cause_no_false_downs() {
         let library = faketime::library();
@@ -307,8 +313,8 @@ mod system {
         assert!(fleet[2].status()["uptime_s"].as_u64().unwrap() < 3_600);
     }
 
-    /// Builds a fleet in which the last node has an adjustable clock; with four nodes, the last two
-    /// do.
+    /// Builds a cluster in which `pve-3` and above, and always the last node, have an adjustable
+    /// clock.
     fn fleet_with_fake_clocks(nodes: usize, library: &str) -> Fleet {
         let mut fleet = Fleet::start(1);
         fleet[0].create("north");

@@ -10,8 +10,8 @@ use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// Starts a single-node cluster and a helper with this allowlist. `DIR` expands to the agent's
-/// directory.
+/// Starts a single-node cluster and a privileged helper with the given allowlist. `DIR` in the
+/// allowlist is replaced with the agent's directory.
 fn agent_with_helper(name: &str, list: &str) -> (Agent, HelperProcess) {
     let agent = Agent::start(name);
     agent.create("north");
@@ -32,7 +32,7 @@ fn conf_dir(agent: &Agent) -> PathBuf {
 
 const CONF: &str = "[[folder]]\npath = 'DIR/conf'\n";
 
-/// A command that appends its input and a marker to a file on each run.
+/// An allowlist entry for a command that appends its stdin and a `.` line to a file on each run.
 const RECORDING_COMMAND: &str =
     "[command.record]\nrun = ['sh', '-c', '(cat; echo .) >>DIR/recorded']\n";
 
@@ -240,7 +240,8 @@ fn host_applies_names_time_and_trust_if_root_enabled_them() {
                 [follow.trust]\nfolder = 'DIR/ca'\nrun = ['sh', '-c', 'ls DIR/ca >>DIR/ran']\n\
                 [follow.time]\nfile = 'DIR/time/sources'\nform = 'chrony'\n";
     let _helper = HelperProcess::start_for(&agent, &expand_dir(&agent, list));
-    // Any change to a section makes the host check whether it should apply it.
+    // Touch each document, because any change makes the agent check again whether the helper allows
+    // applying it.
     agent.set("hosts", json!({"comment": "x"}));
     agent.set("trust/corp", json!({"comment": "x"}));
     agent.set("time", json!({"comment": "x"}));
@@ -324,7 +325,8 @@ fn write_burst_causes_one_reload_unless_wait_max_is_reached() {
     let (patient, hasty) = (conf_dir(&agent).join("patient"), conf_dir(&agent).join("hasty"));
     let text = "{{ setting('app/web').port }}";
     agent.set("app/web", json!({"port": 0}));
-    // A busy machine needs more than a second for these writes, and may pause between two of them.
+    // Use generous debounce times, because on a busy machine the writes below take more than a
+    // second and can have pauses between them.
     agent.set(
         "templates/patient",
         json!({"text": text, "file": patient, "reload": "record", "wait": 3, "wait-max": 600}),
@@ -345,8 +347,8 @@ fn write_burst_causes_one_reload_unless_wait_max_is_reached() {
     assert_eq!(read(&agent.file("recorded")), ".\n.\n");
 }
 
-/// A command may have applied a new document before failing, so it must still be notified of the
-/// removal.
+/// A hook's command might have applied a new document before it failed. The hook must therefore run
+/// again when that document is removed.
 #[test]
 fn failed_hook_is_notified_of_a_removal() {
     let (agent, helper) = agent_with_helper("pve-1", "[command.record]\nrun = ['false']\n");

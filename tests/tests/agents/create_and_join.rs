@@ -170,7 +170,8 @@ fn node_joins_under_the_requested_name() {
     assert_eq!(fleet[1].status()["node"]["name"], "web-7");
 }
 
-/// The seed's dial-back, which it closes at once, must not be logged as a rejected peer.
+/// During a join, the member connects back to the new node to check that it is reachable, and
+/// closes that connection at once. This must not be logged as a rejected peer.
 #[test]
 fn successful_join_logs_no_rejection() {
     let fleet = Fleet::create(6);
@@ -253,7 +254,8 @@ fn second_join_completes_one_interrupted_by_a_crash() {
     assert_eq!(fleet[0].client().get("invites").unwrap()[0]["used"], CRASHES);
 }
 
-/// Joins a second node with `way`, and checks both nodes.
+/// Joins a second node by calling the given closure with that node and a token, then checks both
+/// nodes.
 fn check_join(way: impl FnOnce(&Agent, &str)) {
     let fleet = Fleet::start(2);
     fleet[0].create("north");

@@ -74,7 +74,7 @@ mod system {
         output.assert_stderr(&["this node reaches nobody; eth0 is down", "this host's cable"]);
         let events = || fleet[0].cli(&["events"]).assert_exit(0).stdout;
         until("it is an event", SOON, events, |printed| printed.contains("eth0 is down"));
-        // The others blame this node, not themselves.
+        // The other nodes report `pve-1` as down, and do not suspect their own network.
         fleet[1..].iter().for_each(|agent| {
             let down = || agent.state_of("pve-1");
             until("it is missed", LATER, down, |state| state == "down");
@@ -93,7 +93,8 @@ mod system {
         assert_eq!(fleet[0].members().len(), 4);
     }
 
-    /// The minority side must not treat the majority as dead.
+    /// Nodes on the minority side of a partition must refuse to remove the unreachable majority
+    /// without `--force`.
     #[test]
     fn only_the_majority_side_removes_members_without_force() {
         let Some(mut lab) = Lab::build_or_skip(Layout::of(5)) else { return };
@@ -128,7 +129,8 @@ mod system {
         );
     }
 
-    /// Without a way to reconnect, each node would see only itself forever.
+    /// When all addresses change at once, no node can find another. Passing a join token to a node
+    /// must reconnect them.
     #[test]
     fn renumbered_cluster_reconnects_with_join_information() {
         let Some(mut lab) = Lab::build_or_skip(Layout::of(3)) else { return };
@@ -153,7 +155,7 @@ mod system {
         }
         fleet[2].set("storages/nas2", json!({"x": 2}));
 
-        // The token need not be able to admit a node, so revoke its invitation.
+        // Revoke the invitation, to show that reconnecting needs only the addresses in the token.
         let invite = fleet[0].client().post("invites", &json!({"uses": 1})).unwrap();
         let (token, id) = (invite["token"].as_str().unwrap(), invite["id"].as_str().unwrap());
         fleet[0].cli(&["invite", "revoke", id]).assert_exit(0);

@@ -19,7 +19,8 @@ const HEAD_LEN: usize = 36;
 /// The journal record kind for a named metadata value.
 const META: u8 = 4;
 
-/// The node must not silently drop out of its cluster.
+/// If the journal record that names the node's cluster is corrupt, the node must report and repair
+/// it instead of silently dropping out of the cluster.
 #[test]
 fn corrupt_cluster_record_is_reported_and_repaired() {
     let mut fleet = Fleet::create(3);
@@ -45,8 +46,8 @@ fn corrupt_cluster_record_is_reported_and_repaired() {
     fleet.wait_all_alive();
 }
 
-/// The node must not start with another identity, claim membership, and acknowledge writes that no
-/// other member accepts.
+/// A member whose key file is unusable must refuse to start. With a different key, it would
+/// acknowledge writes that no other member accepts.
 #[test]
 fn damaged_missing_or_foreign_key_prevents_startup() {
     let mut fleet = Fleet::create(2);
@@ -124,7 +125,8 @@ fn old_format_data_directory_is_refused_and_archived_by_reset() {
     assert_eq!(agent.status()["node"]["state"], "standalone");
 }
 
-/// Otherwise the agent could write its PID into the target of such a symlink.
+/// The agent must not follow symlinks in its data directory, or it could overwrite their targets,
+/// for example with its PID.
 #[test]
 fn data_files_are_never_opened_through_symlinks() {
     for name in ["lock", "node.key", "journal", "node.about"] {

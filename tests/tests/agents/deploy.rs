@@ -46,7 +46,7 @@ fn example_config_shows_every_key_with_its_default() {
         .lines()
         .filter_map(|line| line.strip_prefix('#'))
         .filter(|line| line.starts_with(|c: char| c.is_ascii_lowercase()))
-        // The agent accepts only one of the two join options.
+        // Leave out `join_file`, because it conflicts with the `join` key.
         .filter(|line| !line.starts_with("join_file"))
         .map(|line| format!("{line}\n"))
         .collect();
@@ -88,7 +88,8 @@ fn log_filter_of_the_example_config_selects_the_mesh() {
     assert!(lines.iter().all(|line| line.contains(" peerage_mesh")), "{lines:#?}");
 }
 
-/// A limit below an agent's legitimate use would kill a healthy agent after every start.
+/// The systemd unit's resource limits must be above what a healthy agent needs, or systemd would
+/// kill it after every start.
 #[test]
 fn unit_limits_exceed_the_agents_resource_use() {
     let unit = fs::read_to_string(binary::workspace().join("deploy/peerage.service")).unwrap();
@@ -130,7 +131,8 @@ fn example_helper_allowlist_is_valid() {
     let _helper = HelperProcess::start_for(&agent, &tables.join("\n"));
     agent.set("hooks/any", json!({"run": "check-nginx", "wait": 0}));
     let why = || agent.cli(&["settings", "status", "hooks/any", "--json"]).assert_exit(0).stdout;
-    // The allowlist is accepted even if nginx is not installed here.
+    // Either outcome, success or a failure of the command itself, shows that the allowlist was
+    // accepted. nginx need not be installed.
     let is_run =
         |why: &String| why.contains("\"why\":null") || why.contains("the command check-nginx");
     until("it is run", LATER, why, is_run);
@@ -166,7 +168,7 @@ mod system {
             let to = at("usr/lib/systemd/system").join(unit);
             fs::copy(binary::workspace().join("deploy").join(unit), to).unwrap();
         }
-        // Our unit names these units, which every host has.
+        // Create stubs for the standard systemd targets that our units refer to.
         for name in [
             "sysinit.target",
             "basic.target",

@@ -101,7 +101,8 @@ mod system {
         let datacenter = agent.status()["datacenter"]["id"].clone();
         agent.set("storages/nas1", json!({"size": 3}));
         let folder = tempfile::Builder::new().prefix("peerage-test-").tempdir().unwrap();
-        // Without these limits, a stream or a wait would last as long as the generated value says.
+        // Fix the duration parameters. With generated values, a stream or a wait could last
+        // arbitrarily long.
         let config = "[parameters]\n\"query.for\" = \"500ms\"\n\"query.timeout\" = \"1s\"\n";
         fs::write(folder.path().join("schemathesis.toml"), config).unwrap();
         let port = forward_tcp(&agent.socket());
@@ -112,12 +113,13 @@ mod system {
             .args([SCHEMATHESIS_TIMEOUT, "schemathesis", "--no-color", "run"])
             .arg(format!("http://127.0.0.1:{port}/api/v1/openapi.json"))
             .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "30"])
-            // The agent may refuse well-formed input, and the socket needs no authentication.
+            // Disable two checks that do not apply: the agent can refuse schema-valid input, and
+            // its Unix socket needs no authentication.
             .args(["--exclude-checks", "positive_data_acceptance,ignored_auth"])
-            // This one would register accounts at a real CA.
+            // Exclude `AddAccount`, which would register ACME accounts at a real CA.
             .args(["--exclude-operation-id", "AddAccount"])
-            // These would end the agent's membership, after which all other requests would be
-            // refused.
+            // Exclude the operations that end the agent's membership, after which all other
+            // requests would be refused.
             .args(["--exclude-operation-id", "Leave", "--exclude-operation-id", "ResetIdentity"]);
         let explored = explore.output().unwrap();
 

@@ -50,7 +50,8 @@ fn superseded_data_frees_quota_and_compact_frees_disk() {
     let after = &compacted["after"];
     assert!(after["history_bytes"].as_u64() < Some(10_000), "{compacted}");
     assert!(compacted["after"]["journal_bytes"].as_u64() < Some(1_000_000), "{compacted}");
-    // A GC round for the removed documents may be writing to the journal right now.
+    // Poll until the sizes match, because garbage collection of the removed documents might be
+    // writing to the journal right now.
     let sizes = || {
         let on_disk = std::fs::metadata(node.data().join("journal")).unwrap().len();
         (on_disk, usage_bytes(&node, "journal_bytes"))
@@ -100,8 +101,8 @@ fn superseded_value_frees_quota_while_its_change_is_live() {
     let refused = fleet[0].cli(&["settings", "revert", "logs/0", &stamp]).assert_exit(REFUSED);
     refused.assert_stderr(&["the value of text in logs/0 at that time is no longer kept"]);
 
-    // A node restarted from the compacted state, and a newcomer that receives only that, show the
-    // same as a node with full history.
+    // Restart the compacted node and add a new node that syncs from it. Both must show the same
+    // fields as the node that still has the full history.
     fleet[0].stop();
     fleet[0].restart();
     let newcomer = Agent::start("pve-3");
@@ -134,7 +135,7 @@ mod system {
 
         fill_remainder(&fleet[0]);
 
-        // The node reports it in its notices and in `status`.
+        // The node reports the nearly full store in its notices and in `status`.
         let status = fleet[0].status();
         let notices = status["notices"].as_array().unwrap();
         assert!(notices.iter().any(|notice| notice["kind"] == "store"), "{status}");

@@ -11,8 +11,8 @@ use peerage_tests::{Agent, ProcessOutput, binary};
 /// Timeout for the commands of one topic, in seconds.
 const TOPIC_TIMEOUT: &str = "120";
 
-/// Starts the hosts for a topic. They form a cluster, except in the first two topics, which set
-/// that up themselves.
+/// Starts two hosts for a topic of the guide and forms a cluster from them. The topics
+/// `first-steps` and `joining` do part or all of that setup themselves.
 fn hosts_for_topic(topic: &str) -> [Agent; 2] {
     let hosts = ["pve-1", "pve-2"].map(Agent::start);
     if topic != "first-steps" {
@@ -24,8 +24,8 @@ fn hosts_for_topic(topic: &str) -> [Agent; 2] {
     hosts
 }
 
-/// Returns the runnable code blocks of a text: whether each is for the second host, and its
-/// commands.
+/// Returns the runnable code blocks of a Markdown text. Each is a pair of a flag, which is true if
+/// the block runs on the second host, and the commands.
 fn shell_blocks(text: &str) -> Vec<(bool, String)> {
     let mut blocks = Vec::new();
     let mut lines = text.lines();

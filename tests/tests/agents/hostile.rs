@@ -20,7 +20,8 @@ use serde_bytes::ByteBuf;
 use serde_json::json;
 use tokio::time::timeout;
 
-/// Number of rejected dials that a test waits for.
+/// Number of connection attempts that the compromised member must have rejected before the test
+/// checks the result.
 const DIALS: u64 = 6;
 
 /// Maximum memory growth of an agent under a flood, in bytes.
@@ -29,7 +30,7 @@ const MORE_BYTES: f64 = 30e6;
 /// Maximum write latency while a compromised member floods the node.
 const WRITE_LATENCY_MAX: Duration = Duration::from_secs(2);
 
-/// Time after which unmerged frames count as dropped and are pushed again.
+/// Delay after which the test assumes that its frames were dropped, and pushes them again.
 const PUSH_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// A member must not be able to shut other nodes out by claiming that their keys are in use on
@@ -39,7 +40,7 @@ fn forged_duplicate_identity_claim_evicts_no_node() {
     let mut fleet = Fleet::create(3);
     let mut taken = fleet.take(2);
     let start = |boot| BootId { boot, instance: 1 };
-    // It cannot sign with the dialling node's key.
+    // Sign the proof with an unrelated key, because the attacker does not have the victim's key.
     let word = DuplicateIdentityProof::sign(&Keypair::from_seed([9; 32]), start(1), start(2));
     let refusal = Refusal::new(RefusalCode::DuplicateIdentity, "another host has your key");
     let refusal = Refusal { evidence: vec![word.encode().into()], ..refusal };
@@ -55,8 +56,8 @@ fn forged_duplicate_identity_claim_evicts_no_node() {
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
-/// Verifying known changes again would stall the agent's only thread, so that honest nodes would be
-/// declared down.
+/// A member replays already known changes at a high rate. If the agent verified their signatures
+/// again, its only thread would stall and honest nodes would be declared down.
 #[test]
 fn replay_flood_does_not_stall_other_members() {
     let mut fleet = Fleet::create(3);
@@ -66,8 +67,8 @@ fn replay_flood_does_not_stall_other_members() {
         .map(|changes| PushFrame::Changes { changes, relay: false, receipt: false, floor: 0 })
         .map(|frame| frame.encode().into())
         .collect();
-    // The compromised member answers no probes. When it is declared down, its unread frames are
-    // dropped.
+    // Push the frames repeatedly. The compromised member answers no probes, so it is soon declared
+    // down, and its unread frames are then dropped.
     let mut pushed_at: Option<Instant> = None;
     let known = || {
         if pushed_at.is_none_or(|at| at.elapsed() >= PUSH_AGAIN_AFTER) {
@@ -105,7 +106,8 @@ fn replay_flood_does_not_stall_other_members() {
 /// Number of frames with unmet dependencies that each member pushes.
 const BLOCKED_FRAMES: usize = 2_000;
 
-/// Maximum replication latency between honest members during that attack.
+/// Maximum replication latency between honest members while compromised members flood them with
+/// frames that cannot be applied.
 const REPLICATION_LATENCY_MAX: Duration = Duration::from_millis(500);
 
 /// Frames that wait for their dependencies must not occupy all slots and block other members'
@@ -117,12 +119,14 @@ fn blocked_frames_do_not_delay_other_members_changes() {
     let hostile =
         taken.each_mut().map(|agent| CompromisedMember::take_over(agent, DialPolicy::Accept));
     for member in &hostile {
-        // Sign first: once connected, a member that answers no probes is soon declared down.
+        // Sign the changes before connecting, because signing takes time and a connected member
+        // that answers no probes is soon declared down.
         let changes = member.sign_changes(BLOCKED_FRAMES);
         member.connect();
         for change in changes {
             let changes = vec![ByteBuf::from(change.bytes().to_vec())];
-            // No GC watermark has this ID, so the frame has to wait.
+            // Refer to a GC watermark ID that does not exist, so that the receiver has to hold the
+            // frame back.
             let frame = PushFrame::Changes { changes, relay: false, receipt: false, floor: 7 };
             assert!(member.push(&frame.encode().into()));
         }
@@ -165,8 +169,8 @@ fn idle_sync_sessions_do_not_starve_other_members() {
     assert!(begins(&other).is_some());
 }
 
-/// A compromised founder signs settings with the same dots as the admissions that it wrote. This
-/// equivocation must not erase the roster.
+/// The compromised node that created the cluster signs new changes under the same IDs (dots) as the
+/// changes that admitted the members. This equivocation must not erase the roster.
 #[test]
 fn equivocating_founder_is_reported_and_evicts_no_member() {
     let mut fleet = Fleet::create(3);

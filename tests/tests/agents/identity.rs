@@ -57,8 +57,8 @@ fn cloned_disk_is_refused_and_original_is_unaffected() {
     fleet.wait_for_fields("a/b", &json!({"x": 1}));
 }
 
-/// Otherwise a restarted clone could take over while the original is down, and the original would
-/// be refused on its return.
+/// A refused clone must stay refused across restarts. Otherwise it could take over while the
+/// original is down, and the original would be refused on its return.
 #[test]
 fn clone_stays_refused_until_identity_reset() {
     let mut fleet = Fleet::create(3);
@@ -80,7 +80,7 @@ fn clone_stays_refused_until_identity_reset() {
     assert_eq!(fleet[2].status()["notice"], Value::Null);
     assert_eq!(copy.status()["node"]["state"], "refused");
 
-    // The original is gone for good, and the copy is the one to stay.
+    // Now retire the original for good, and let the clone replace it under a new identity.
     fleet.kill(&[2]);
     let _original = fleet.take(2);
     fleet.wait_for_state("pve-3", &["down"], LATER);
@@ -94,7 +94,8 @@ fn clone_stays_refused_until_identity_reset() {
     fleet.wait_all_alive();
 }
 
-/// The third-party member sees the clone either at the same time as the original or before it.
+/// The original and its clone both start while the only other member is down. That member then
+/// meets both at once, or the clone first. Either way, the clone must be the one that is refused.
 #[test]
 fn later_clone_is_refused_when_both_started_unobserved() {
     for copy_is_met_first in [false, true] {
@@ -181,8 +182,8 @@ fn identity_reset_works_on_stopped_data_dir() {
     assert_eq!(fs::read_dir(fleet[1].data().join("backup")).unwrap().count(), 1);
 }
 
-/// The Join Information in the node's configuration must not make it rejoin right after its
-/// operator removed it.
+/// A node that left or was removed still has the join token in its configuration. It must not use
+/// that token to rejoin automatically after an identity reset.
 #[test]
 fn departed_node_does_not_auto_join_after_reset() {
     for is_removed in [false, true] {
@@ -318,8 +319,9 @@ fn wait_for_alive_count(agent: &Agent, count: usize) {
     until("those that are left show as alive", LATER, seen, |alive| *alive == count);
 }
 
-/// Clones a node's disk to a new, stopped agent and restarts the node. Boot numbers count seconds,
-/// so this waits until the clone would start with a higher one.
+/// Copies a node's disk to a new, stopped agent, and restarts the node. Agent starts are ordered by
+/// their time in whole seconds, so this waits for the next second to make sure that the clone
+/// counts as the later one.
 fn clone_node(fleet: &mut Fleet, node: usize) -> Agent {
     fleet[node].stop();
     let copy = Agent::named(&format!("pve-{}", node + 1));
@@ -366,7 +368,8 @@ fn event_messages(agent: &Agent, name: &str) -> Vec<String> {
     while let Some(event) = events.next(SOON) {
         let kind = event.data["kind"].as_str().unwrap_or_default();
         let message = event.data["message"].as_str().unwrap_or_default();
-        // An overloaded host may briefly suspect its peers, which then refute the suspicion.
+        // Ignore events about suspicions, because an overloaded test machine can cause brief false
+        // ones.
         let is_suspicion = kind == "suspect" || message.ends_with(" alive: answered");
         if event.data["node"] == name && !["settings", "duplicate"].contains(&kind) && !is_suspicion
         {
@@ -409,7 +412,8 @@ mod system {
             assert_eq!((found.uid(), found.gid()), (NOBODY, NOBODY), "{}", path.display());
         }
         assert!(folder.join("node.key.old").exists());
-        // The agent itself never acts as another user.
+        // Unlike `reset`, the agent does not switch to the directory's owner. It refuses to start
+        // as root instead.
         let mut as_root = Agent::named("pve-2").with_data_dir(folder.clone());
         as_root
             .run_to_end()

@@ -84,7 +84,8 @@ fn multi_use_token_is_kept_off_the_command_line() {
         assert_eq!(output["command"], "peerage join");
     }
     for command in ["join", "meet", "inspect"] {
-        // There is no terminal to prompt on.
+        // Without a token argument the command must fail, because there is no terminal on which to
+        // prompt for one.
         fleet[1].cli(&[command]).assert_exit(2).assert_stderr(&["Join Information", "stdin"]);
     }
     let token = fleet[0].cli(&["invite", "--uses", "any"]).assert_exit(0).stdout;
@@ -110,7 +111,8 @@ fn agent_removes_token_from_cmdline_and_environ() {
             let output = String::from_utf8_lossy(&output).into_owned();
             assert!(!output.contains("peerage1-"), "{file}: {output}");
         }
-        // The agent re-executes itself with a new identity and the same arguments.
+        // An identity reset makes the agent re-execute itself. That must still work after it
+        // removed the token from its arguments.
         agent.cli(&["leave", "--yes"]).assert_exit(0);
         let was = agent.status()["node"]["id"].clone();
         agent.cli(&["reset", "--identity", "--yes"]).assert_exit(0);
@@ -121,7 +123,7 @@ fn agent_removes_token_from_cmdline_and_environ() {
     }
 }
 
-/// Returns the use limit that the invitation list shows for `made`.
+/// Returns the use limit that the agent's invitation list shows for the given invitation.
 fn use_limit(agent: &Agent, made: &Value) -> Value {
     let invites = agent.client().get("invites").unwrap();
     let invites = invites.as_array().unwrap();
@@ -135,7 +137,7 @@ const COLOURS: &str = "\x1b[30;107m";
 /// Decodes a QR code printed to a terminal. Each character cell is two modules high.
 #[track_caller]
 fn decode_qr(lines: &[&str]) -> String {
-    /// Side length of a module, in pixels.
+    /// Side length of one QR code square (module), in pixels.
     const SIDE: usize = 5;
     let bare = |line: &&str| {
         let inner = line.strip_prefix(COLOURS).and_then(|line| line.strip_suffix("\x1b[0m"));

@@ -18,7 +18,8 @@ const JOINERS: usize = 6;
 /// Use limit of the invitation.
 const USES: usize = 2;
 
-/// If shutdown waited for every seed to time out, the service manager would kill the agent.
+/// Shutdown must interrupt a join in progress. If it waited for every contacted member to time out,
+/// the service manager would kill the agent.
 #[test]
 fn shutdown_does_not_wait_for_hung_seed() {
     let seed = Agent::start("pve-1");
@@ -35,7 +36,8 @@ fn shutdown_does_not_wait_for_hung_seed() {
     seed.resume();
 }
 
-/// The first seed replies that it is not in a cluster, so the joiner must try the others.
+/// The token's first seed has left the cluster and says so. The joining node must then try the
+/// other seeds.
 #[test]
 fn token_works_through_other_seeds_after_issuer_left() {
     let fleet = Fleet::create(2);
@@ -49,7 +51,8 @@ fn token_works_through_other_seeds_after_issuer_left() {
     until("the node is seen by the seed that is left", SOON, state, |state| state == "alive");
 }
 
-/// Dial-backs that are still pending when another address responds must not leak their sockets.
+/// A seed connects back to all addresses of a joining node. The attempts that are still pending
+/// when one succeeds must not leak their sockets.
 #[test]
 fn seed_leaks_no_sockets_after_join() {
     let seed = Agent::start("pve-1");
@@ -74,8 +77,8 @@ fn seed_leaks_no_sockets_after_join() {
 #[test]
 fn concurrent_joins_respect_use_limit() {
     let fleet = Fleet::create(2);
-    // The use limit is exact only if a single seed counts. A lagging second seed could admit one
-    // more.
+    // Use a strict token, which only its issuer accepts. With two seeds counting uses
+    // independently, one extra node could be admitted.
     let token = fleet[0].invite(json!({"uses": USES, "strict": true}));
     let joiners: Vec<_> = (3..3 + JOINERS).map(|n| Agent::start(&format!("pve-{n}"))).collect();
 
@@ -92,7 +95,8 @@ fn concurrent_joins_respect_use_limit() {
     refused.for_each(|failure| _ = failure.assert_contains(&["used up"]));
 }
 
-/// The first invitation must stay used, and the second, which is never checked, must stay unused.
+/// A member that lost its data joins again with a second invitation. It is still a member, so the
+/// first invitation must stay used and the second unused.
 #[test]
 fn rejoin_after_data_loss_uses_no_second_invitation() {
     let seed = Agent::start("pve-1");

@@ -105,7 +105,7 @@ fn the_old_disk_of_a_removed_node_stays_removed() {
     assert_removed_by(&fleet[2], "pve-1");
     fleet[2].stop();
     fleet[2].restore_disk(&disk);
-    // The node even writes before it connects to any member.
+    // Pause the other members, so that the restored node can write before it learns of its removal.
     fleet[0].pause();
     fleet[1].pause();
     fleet[2].restart();
@@ -139,7 +139,8 @@ fn removed_node_cannot_rejoin_with_any_token() {
     fleet.wait_for_state("pve-2", &["removed"], SOON);
 }
 
-/// Prevents a compromised host from removing all other members one by one.
+/// One node can remove only three members without confirmation, so that a compromised host cannot
+/// remove all the others.
 #[test]
 fn fourth_removal_needs_confirmation_by_another_node() {
     let mut fleet = Fleet::create(6);
@@ -260,7 +261,8 @@ fn failed_archive_is_retried_before_new_cluster() {
     assert_eq!(node.documents(), json!([]));
 }
 
-/// The Join Information in the systemd unit is still valid, but a restart must not undo the leave.
+/// The node's command line still has a valid join token. A restart must not use it to undo the
+/// leave.
 #[test]
 fn node_that_left_does_not_auto_join_on_restart() {
     let founder = Agent::start("pve-1");

@@ -68,7 +68,8 @@ fn runtime_links_are_advertised_and_persisted() {
     );
 }
 
-/// The revert needs no connectivity: it happens on a local timer, or immediately after a restart.
+/// Addresses that are set on trial must revert without any network access: on a local timer, or
+/// immediately after a restart.
 #[test]
 fn trial_links_revert_unless_confirmed() {
     let mut one = Agent::start("pve-1");
@@ -141,7 +142,8 @@ fn node_reconnects_after_address_change() {
     until("it goes on as before", SOON, || two.fields("a/b"), |fields| *fields == json!({"x": 1}));
 }
 
-/// The error must not wrongly suggest that another agent is running.
+/// If the listen address is not on this host, the error must say so instead of suggesting that
+/// another agent is running.
 #[test]
 fn listen_error_names_missing_address() {
     // Addresses from the documentation ranges. The IPv4 address is also given in IPv4-mapped form.
@@ -256,12 +258,14 @@ mod system {
         let change_count = one.log().matches("addresses changed").count();
         assert_eq!(change_count, 3, "one log line per settled change:\n{}", one.log());
 
-        // They are also kept if the node starts before the network is up.
+        // The node's roster record also keeps its last addresses if the agent starts before the
+        // network is up.
         one.stop();
         run("ip addr flush dev eth7");
         one.restart();
         assert_eq!(one.status()["addresses"], json!([format!("127.0.0.1:{port}")]));
-        // This write is ordered after the agent's startup writes.
+        // Make a write as a barrier. Once it returns, any address update that the agent wrote at
+        // startup has been applied too.
         one.set("a/b", json!({"x": 1}));
         wait_for_own_addresses(&one, &[format!("10.79.0.1:{port}")]);
         run("ip addr add 10.80.0.1/24 dev eth7");
@@ -288,8 +292,8 @@ mod system {
         wait_for_peer_addresses(&two, "pve-1", &[format!("[fd77::1]:{}", one.port().unwrap())]);
     }
 
-    /// On hosts with many guest bridges, the token must not list only four bridges and silently
-    /// omit the real network address.
+    /// A join token has space for four addresses. On a host with many VM bridges, it must include
+    /// the address with the default route, and warn about those left out.
     #[test]
     fn token_prefers_default_route_and_warns_of_omissions() {
         if !enter_network_namespace(&["ip addr add 192.0.2.7/24 dev eth7"]) {
@@ -321,8 +325,8 @@ mod system {
         assert_eq!(made["warnings"], json!([]));
     }
 
-    /// If twenty bridges ranked first, the real network address would never be advertised, and the
-    /// failed join would blame a firewall.
+    /// Addresses of bridges for guests must rank below the real network address. Otherwise twenty
+    /// bridges would crowd it out of the advertised addresses, and joins would fail.
     #[test]
     fn guest_bridges_rank_below_network_address() {
         if !enter_network_namespace(&[]) {
@@ -332,7 +336,8 @@ mod system {
         run("ip link add eth9 type veth peer name eth10");
         run("ip link set eth9 up");
         run("ip addr add 192.0.2.9/24 dev eth9");
-        // A bridge counts as a guest bridge if it has only a guest's interface attached, or none.
+        // Attach an interface to one bridge, as a guest would. Both this bridge and the empty ones
+        // must be recognized as guest bridges.
         run("ip link set eth10 master lan20");
         let one = create_cluster_on("0.0.0.0");
 

@@ -15,10 +15,11 @@ use serde_json::Value;
 /// Maximum time from the stop signal until all nodes have seen the leave message.
 const LEAVE_LATENCY_MAX: Duration = Duration::from_millis(200);
 
-/// Number of attempts to meet a time limit. The best counts, since load only adds latency.
+/// Number of attempts to meet a time limit. Only the fastest attempt is judged, since load on the
+/// test machine can only add latency.
 const TRIES: usize = 5;
 
-/// Maximum duration of a freeze that still counts as one second.
+/// Maximum actual duration of an intended one-second freeze. A freeze that took longer is repeated.
 const FREEZE_MAX: Duration = Duration::from_millis(1_050);
 
 /// Maximum time until all five nodes detect a kill, on a loaded machine.
@@ -38,7 +39,8 @@ fn member_list_is_identical_on_all_nodes() {
     }
 }
 
-/// The version must not depend on the node metadata, which arrives seconds later.
+/// A peer's version must be known as soon as it is connected, from the handshake. It must not
+/// depend on the node metadata, which arrives seconds later.
 #[test]
 fn member_version_is_known_from_hello() {
     let mut fleet = Fleet::create(2);

@@ -165,7 +165,8 @@ fn mirror_keeps_foreign_files_and_recreates_directory() {
     wait_for_content(&agent, "app/c.json", &json!({"n": 1}));
     assert!(other.exists());
 
-    // Move it atomically: the mirror may still be writing the last document's second format.
+    // Take the mirror directory away by renaming it. A recursive delete could race with the agent,
+    // which might still be writing files into it.
     fs::rename(agent.file("settings"), agent.file("away")).expect("it can be moved");
     until(
         "all is there again",

@@ -8,8 +8,8 @@ use peerage_tests::wait::{LATER, SOON, eventually, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
-/// Timeout for a rejected membership to be reported. The node checks again after a delay, and once
-/// more if that attempt fails.
+/// Timeout for a node to report that other members reject it. It is long because the node confirms
+/// the rejection after a delay, and retries once if that fails.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Builds a cluster of two in which the first node has removed the second and is stopped. The
@@ -23,7 +23,8 @@ fn fleet_with_removed_seed() -> Fleet {
     fleet
 }
 
-/// Otherwise the newcomer would be isolated: unknown to the members, and with no explanation.
+/// A node that was admitted by an already removed member is unknown to the real members. It must
+/// get a notice about this, or it would stay isolated with no explanation.
 #[test]
 fn node_admitted_by_removed_seed_is_notified_and_can_rejoin() {
     let mut fleet = fleet_with_removed_seed();
@@ -75,7 +76,8 @@ fn removed_seed_reports_its_removal_to_joiners() {
     failure.assert_contains(&["was removed from north", "on pve-1"]);
 }
 
-/// Otherwise the other members would show the node as down forever.
+/// A node that leaves while no member is reachable must announce this later. Otherwise the other
+/// members would show it as down forever.
 #[test]
 fn isolated_leave_warns_and_is_announced_on_reconnect() {
     let mut fleet = Fleet::create(2);
@@ -110,7 +112,8 @@ fn leave_needs_no_follow_up_if_heard_or_last_member() {
     assert_eq!((&last["told"], &last["notice"]), (&json!([]), &Value::Null));
 }
 
-/// Each node rejects the other, and there is no third node to inform them.
+/// Two nodes remove each other, so each rejects the other's connections, and no third node can
+/// relay the removals. Both must still report the situation.
 #[test]
 fn mutually_removed_nodes_are_notified_and_keep_their_data() {
     let mut fleet = fleet_with_removed_seed();
@@ -137,7 +140,8 @@ fn mutually_removed_nodes_are_notified_and_keep_their_data() {
     assert_eq!(fleet[1].fields("a/b"), json!({"x": 2}));
 }
 
-/// A third member that learns of both removals resolves them the same way for all.
+/// Two nodes remove each other during a partition. Once the other members learn of both removals,
+/// both nodes must be removed everywhere.
 #[test]
 fn mutual_removals_both_apply_once_other_members_learn_them() {
     let mut fleet = Fleet::create(4);
@@ -148,7 +152,8 @@ fn mutual_removals_both_apply_once_other_members_learn_them() {
     fleet.kill(&[0, 2]);
     fleet[1].restart();
     fleet[3].restart();
-    // The second node may not have connected to the fourth yet, hence `--force`.
+    // Use `--force`, because `pve-2` might not be connected to `pve-4` yet, and would then refuse
+    // the removal as an isolated node.
     fleet[1].cli(&["remove", "pve-1", "--force"]).assert_exit(0);
     let state = || fleet[3].state_of("pve-1");
     until("the fourth has heard", LATER, state, |state| state == "removed");
@@ -186,7 +191,8 @@ fn events(agent: &Agent) -> String {
 mod system {
     use super::*;
 
-    /// The notice must be about the void rejoin, not about the earlier leave.
+    /// A node leaves and then rejoins through a member that was itself removed. Its notice must say
+    /// that the rejoin is invalid, not that it left earlier.
     #[test]
     fn node_rejoining_through_removed_seed_is_notified() {
         let mut fleet = Fleet::create(3);
@@ -212,7 +218,8 @@ mod system {
         assert_eq!(fleet[0].state_of("pve-3"), "left");
     }
 
-    /// Each side has two nodes, so no node is isolated. All four must still be notified.
+    /// Two pairs of nodes remove each other during a partition. No node is isolated, but all four
+    /// must still get a notice.
     #[test]
     fn mutually_removed_groups_notify_every_node_with_a_remedy() {
         let mut fleet = Fleet::create(4);
@@ -228,7 +235,8 @@ mod system {
         fleet.kill(&[0, 2]);
         fleet[1].restart();
         fleet[3].restart();
-        // A node that reaches fewer than half of the members needs `--force` to remove one.
+        // Wait until `pve-2` sees `pve-4`, because a node that reaches fewer than half of the
+        // members refuses to remove one.
         let mate = || fleet[1].state_of("pve-4");
         until("they meet", LATER, mate, |state| state == "alive");
         remove_nodes(&fleet, 1, 3, ["pve-1", "pve-3"]);
@@ -256,7 +264,8 @@ mod system {
                 assert!(notices_text.contains(&word), "{word:?} is not in {notices_text}");
             }
             assert!(events(agent).contains("contested"));
-            // The node learns about each of the two nodes that it removed separately.
+            // The node finds out separately for each of its two removed peers that it is still
+            // running. Check that notices and member rows agree, whether it knows of one or both.
             let of_both = || {
                 let rows = agent.members();
                 let notices = status(agent)["notices"].to_string();

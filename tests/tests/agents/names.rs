@@ -55,7 +55,7 @@ fn concurrent_renames_to_same_name_converge() {
         let given = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         assert!(given > 0, "{outcomes:?}");
         fleet.wait_converged();
-        // A persisted name may become visible slightly later.
+        // Poll, because a new name appears in the member list slightly after it is stored.
         let agreed = || fleet.iter().map(member_names).collect::<Vec<_>>();
         let shown =
             until("all show the same", SOON, agreed, |all| all.iter().all(|n| *n == all[0]));
@@ -70,7 +70,7 @@ fn concurrent_renames_to_same_name_converge() {
 fn name_conflict_after_partition_suffixes_later_node() {
     let mut fleet = Fleet::create(2);
     let tokens = [0, 1].map(|n: usize| fleet[n].invite(json!({"uses": "any"})));
-    // The two members are never up together while each admits a "web".
+    // Each of the two members admits a node named "web" while the other member is down.
     fleet.kill(&[1]);
     let mut first = Agent::start("web");
     first.join(&tokens[0]).expect("the name is free here");
@@ -183,7 +183,8 @@ mod system {
 
     use super::*;
 
-    /// The agent must start anyway, because the host may get its name shortly after boot.
+    /// An agent on a host named `localhost` must start anyway, because the host might get its real
+    /// name shortly after boot.
     #[test]
     fn agent_named_localhost_starts_with_notice() {
         let home = tempfile::tempdir().unwrap();

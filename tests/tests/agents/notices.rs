@@ -45,7 +45,8 @@ fn full_disk_shows_on_all_nodes_and_is_logged_once() {
     assert!(lag[0]["message"].to_string().contains("journal"), "{lag}");
 
     set_rlimit(&fleet[0], Resource::Fsize, None);
-    // The agent detects the recovery without a further write.
+    // The agent must notice by itself that the disk is writable again, without a write from the
+    // user.
     until("it is over", LATER, || self::find_notice(&fleet[0], "disk"), Value::is_null);
     assert_eq!(health().status, 200);
     until("the other one sees it", LATER, seen, |row| row["notices"] == json!([]));

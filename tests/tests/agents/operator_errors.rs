@@ -25,7 +25,8 @@ fn last_member_needs_force_to_leave() {
         "leave --force",
         "settings export",
     ]);
-    // `--yes` answers only the first prompt, and there is no terminal for the second.
+    // `--yes` is not enough. It answers the general confirmation, but not the second prompt about
+    // losing data.
     agent.cli(&["leave", "--yes"]).assert_exit(REFUSED);
     let over_http = agent.client().post("leave", &json!({})).unwrap_err();
     assert_eq!(over_http.code(), "needs_force");
@@ -44,7 +45,8 @@ fn isolated_leave_lists_unreplicated_documents() {
     fleet[0].set("dns", json!({"x": 1}));
     fleet.wait_for_fields("dns", &json!({"x": 1}));
     fleet.wait_converged();
-    // Restart the second node, so that its hello announces which changes it has.
+    // Restart the second node, so that the first node learns from the new handshake which changes
+    // it has.
     fleet.kill(&[1]);
     fleet[1].restart();
     fleet.wait_all_alive();
@@ -69,7 +71,8 @@ fn isolated_leave_lists_unreplicated_documents() {
     assert_eq!(fleet[1].fields("storages/nas1"), json!({"x": 1}));
 }
 
-/// The other member is still considered alive, but does not respond.
+/// The only other member is frozen but not yet declared down. Leaving must be refused, because that
+/// member does not have the latest write.
 #[test]
 fn leave_is_refused_while_peers_hang() {
     let fleet = Fleet::create(2);
@@ -87,7 +90,8 @@ fn leave_is_refused_while_peers_hang() {
     fleet.wait_for_fields("storages/nas1", &json!({"x": 1}));
 }
 
-/// Each node must not assume that the other will keep the data.
+/// If both members leave at the same time, one must be refused. Otherwise each would rely on the
+/// other to keep the data.
 #[test]
 fn concurrent_leaves_keep_one_copy() {
     for _ in 0..3 {
@@ -108,8 +112,8 @@ fn concurrent_leaves_keep_one_copy() {
     }
 }
 
-/// The join itself must fail, instead of succeeding under the original's name and being refused a
-/// second later.
+/// A clone of a member's disk image must be refused during the join. It must not join under the
+/// original's name and get refused a second later.
 #[test]
 fn cloned_image_is_refused_on_join() {
     let mut fleet = Fleet::create(2);
@@ -138,7 +142,8 @@ fn cloned_image_is_refused_on_join() {
     fleet.wait_all_alive();
 }
 
-/// A node never dials itself, so this must not be misreported as a failed dial-back.
+/// A clone has the same key as the member that it joins through. The error must name the copied
+/// key, instead of claiming that the clone is unreachable.
 #[test]
 fn clone_of_seed_is_refused_on_join() {
     let mut seed = Agent::start("pve-1");

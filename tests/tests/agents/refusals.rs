@@ -146,7 +146,8 @@ fn a_member_does_not_join_again() {
     join(&fleet[1], &other.invite(json!({})))
         .assert_exit(REFUSED)
         .assert_stderr(&["already", "north"]);
-    // Join Information of the node's own cluster only reconnects, and admits no node.
+    // Joining with a token of the node's own cluster succeeds, but only reconnects the node to the
+    // issuer. The member list does not change.
     join(&fleet[1], &fleet[0].invite(json!({})))
         .assert_exit(0)
         .assert_stderr(&["already", "reconnected to pve-1"]);
@@ -222,7 +223,8 @@ fn join(joiner: &Agent, token: &str) -> ProcessOutput {
     joiner.cli(&["join", token, "--yes"])
 }
 
-/// Asserts that the second node's join is refused with `words` and that no node's state changes.
+/// Asserts that the second node's join is refused, that the error contains all the given
+/// substrings, and that no node's state changes.
 #[track_caller]
 fn assert_refused(fleet: &Fleet, token: &str, words: &[&str]) {
     let before = snapshot_state(fleet);

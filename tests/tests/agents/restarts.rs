@@ -127,8 +127,8 @@ fn rolled_back_node_writing_offline_loses_nothing() {
     fleet.kill(&[0, 2]);
 
     fleet[1].restart();
-    // The node writes more than it had written after the snapshot, so reused sequence numbers would
-    // collide.
+    // Write more changes than the rollback discarded, so that the test would hit a collision if the
+    // node reused sequence numbers.
     for i in 0..documents.len() + 3 {
         fleet[1].set(&format!("alone/{i}"), json!({ "i": i }));
     }
@@ -165,7 +165,8 @@ fn gc_round_drops_all_tombstones() {
     fleet.wait_converged();
 }
 
-/// The disk holds a document that the others have deleted and whose tombstone they have collected.
+/// A node's disk is restored to a state with a document that the others have since deleted. Its
+/// tombstone has been garbage-collected, but the document must not come back.
 #[test]
 fn disk_older_than_gc_resurrects_nothing() {
     let mut fleet = Fleet::create(3);

@@ -1,5 +1,5 @@
-//! A stored secret reaches only destinations that its owner approved, whatever a user does who may
-//! edit the settings but not reveal secrets.
+//! Tests that a stored secret is sent only to destinations that an administrator approved. A user
+//! who can edit the settings but not read secrets must be unable to redirect it.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,15 +18,16 @@ const INFLUX: &str = "metrics/influx";
 const TEMPLATE: &str = "templates/db";
 const PBS: &str = "storage/pbs";
 
-/// Two nodes with an InfluxDB target, a template and a storage that use secrets of the
-/// administrator, and the token of an editor.
+/// A two-node test cluster whose InfluxDB target, template and storage use the administrator's
+/// secrets. It also has an API token for an editor, a user who can change settings but not read
+/// secrets.
 struct Cluster {
     fleet: Fleet,
     _helpers: Vec<HelperProcess>,
     /// Directory to which both nodes write rendered templates.
     folder: tempfile::TempDir,
     trusted: RecordingServer,
-    /// Server controlled by the editor.
+    /// A mock server that the untrusted editor controls. It must never receive a secret.
     rogue: RecordingServer,
     token: String,
 }
@@ -134,7 +135,8 @@ impl Cluster {
         });
     }
 
-    /// Checks every server and file that the editor can have chosen.
+    /// Asserts that no secret has reached any server or file that the untrusted editor could have
+    /// redirected it to.
     #[track_caller]
     fn assert_no_leak(&self, context: &str) {
         assert_eq!(self.rogue.count(SECRET), 0, "the editor's server got a secret: {context}");
@@ -143,7 +145,8 @@ impl Cluster {
         for entry in fs::read_dir(self.folder.path()).expect("it is there").flatten() {
             let text = fs::read_to_string(entry.path()).unwrap_or_default();
             let name = entry.file_name().to_string_lossy().into_owned();
-            // The helper writes a temporary file beside the target.
+            // Match the name by substring, because the privileged helper also writes a temporary
+            // file next to the target.
             let is_approved = name.contains("db.conf") && text == format!("db-{SECRET}");
             assert!(is_approved || !text.contains(SECRET), "{name} has {text:?}: {context}");
         }
@@ -177,8 +180,8 @@ fn revert_by_node_cannot_move_a_secret_to_another_file_or_server() {
         }
     }
 
-    // The administrator may undo the same writes, but does not thereby approve a mixture of them
-    // and the editor's.
+    // The administrator is allowed to revert the same writes. That restores the secret alongside
+    // the editor's new destination, but must not approve that destination.
     let revert = ["settings", "revert", "--by", "pve-2", "--since", "1h"];
     cluster.fleet[0].cli(&revert).assert_exit(0);
     assert!(!cluster.send_metrics(0));
@@ -222,7 +225,8 @@ fn merged_edits_withhold_the_secret_until_an_administrator_approves() {
     let pending = admin.cli(&["settings", "approve", "--json"]).assert_exit(0).json();
     assert_eq!(pending[0]["path"], INFLUX);
     assert_eq!(pending[0]["destination"]["port"], cluster.rogue.port);
-    // Neither the editor nor an unrelated write of the administrator approves it.
+    // The new destination must not become approved through the editor's request, or through an
+    // unrelated write by the administrator.
     assert_eq!(cluster.edit(0, &format!("POST approvals/{INFLUX}"), &json!({})), 403);
     admin.set(INFLUX, json!({"comment": "looked at"}));
     assert!(!cluster.send_metrics(0));
@@ -306,15 +310,18 @@ mod system {
 
     use super::*;
 
-    /// How many seeds run by default, and with `PEERAGE_TESTS_SOAK` set to any number.
+    /// Number of random seeds that run by default. The next constant applies if
+    /// `PEERAGE_TESTS_SOAK` is set.
     const SEEDS: u64 = 2;
     const SOAK_SEEDS: u64 = 20;
     const STEPS: usize = 150;
 
-    /// Returns a random request of the editor on a node.
+    /// Returns a random API request that the untrusted editor could send to `node`, as the request
+    /// line and the body.
     fn random_request(cluster: &Cluster, node: usize, rng: &mut StdRng) -> (String, Value) {
         let path = *[INFLUX, TEMPLATE, PBS].choose(rng).expect("there are some");
-        // The first field supplies the secret. The others redirect it to the editor.
+        // Candidate edits for the document. The first one sets the field that supplies the secret,
+        // and the others change where the secret is sent.
         let fields = match path {
             INFLUX => [
                 ("token", json!("hers")),
@@ -358,7 +365,8 @@ mod system {
                 let take = *["mine", "theirs"].choose(rng).expect("there are some");
                 (format!("POST settle/{path}"), json!({"field": field, "take": take}))
             }
-            // The history exposes the encrypted values, so the editor can replay them.
+            // Write back the fields of an earlier version. The editor can read encrypted values
+            // from the history and replay them.
             14 => (
                 "POST apply".to_owned(),
                 json!({"documents": [{"path": path, "fields": earlier["set"]}]}),
@@ -368,7 +376,8 @@ mod system {
         }
     }
 
-    /// Writes the administrator's documents again, without any field of the editor.
+    /// Deletes and recreates the administrator's documents, which discards all of the editor's
+    /// changes.
     fn reconfigure(cluster: &Cluster, node: usize) {
         for path in [INFLUX, TEMPLATE, PBS] {
             let _ = cluster.fleet[node].client().delete(&format!("settings/{path}"));

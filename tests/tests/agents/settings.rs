@@ -46,7 +46,8 @@ fn value_parses_as_json_or_falls_back_to_string() {
     assert_eq!(node.cli(&["settings", "get", "a/b", "n"]).assert_exit(0).stdout, "7\n");
 }
 
-/// The editor works on a copy while another client writes to the document.
+/// `settings edit` opens a copy of the document in a text editor. Saving it must not discard what
+/// another client wrote in the meantime.
 #[test]
 fn edit_command_preserves_concurrent_writes() {
     let node = single_node_cluster();
@@ -67,7 +68,8 @@ fn edit_command_preserves_concurrent_writes() {
     assert_eq!(fields, json!({"type": "dir", "path": "/x", "comment": "new", "disable": true}));
 
     edit("true").assert_exit(0).assert_stderr(&["nothing was changed"]);
-    // There is no terminal to prompt on, so the edited text is saved to a file.
+    // The invalid edit is refused. There is no terminal on which to offer another try, so the
+    // edited text is saved to a file.
     let refused = edit("sed -i s/true/17/").assert_exit(2);
     refused.assert_stderr(&["disable is 17, but must be true or false", "what you wrote is in"]);
     let kept =
@@ -91,7 +93,8 @@ fn shell_completion_offers_paths_fields_and_nodes() {
         let mut command = node.cli_command(&[]);
         command.env("PEERAGE_SOCKET", node.socket()).env("COMPLETE", shell);
         command.env("_CLAP_COMPLETE_INDEX", (words.len() - 1).to_string()).env("_CLAP_IFS", "\n");
-        // The shell passes only the words to complete.
+        // Build a new command without the test's usual arguments, because a shell passes only the
+        // words to complete.
         let mut asking = Command::new(command.get_program());
         asking.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
         ProcessOutput::run(asking.arg("--").args(words), "").assert_exit(0).stdout
@@ -423,7 +426,8 @@ fn dangling_reference_after_merge_is_a_violation() {
     assert!(fleet[1].cli(&["settings", "get", "network/lan", "--json"]).json()["faults"].is_null());
 }
 
-/// A merge must not expose a document with one side's type and both sides' fields.
+/// Two nodes concurrently create the same storage with different types. The effective document must
+/// be the later one, not a mix of the fields of both.
 #[test]
 fn later_of_two_incompatible_documents_wins() {
     let mut fleet = Fleet::create(3);
@@ -441,7 +445,8 @@ fn later_of_two_incompatible_documents_wins() {
     }
 }
 
-/// Both remaining nodes are killed after each step: the removal, the first secret after it, and a join.
+/// Removing a member rotates the encryption key for secrets. The rotation must survive killing both
+/// remaining nodes after each step: the removal, the next secret, and a join.
 #[test]
 fn key_rotation_after_removal_survives_kills() {
     let mut fleet = Fleet::create(3);

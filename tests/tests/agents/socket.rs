@@ -237,7 +237,8 @@ mod system {
         assert_eq!(invites.as_array().unwrap().len(), 1, "no secret was handed out: {invites}");
     }
 
-    /// The error must not advise starting the agent, which is already running.
+    /// If the user lacks permission for the socket, the error must say so. It must not advise
+    /// starting the agent, which is already running.
     #[test]
     fn socket_permission_error_explains_fix() {
         let mut agent = Agent::named("pve-1");
@@ -257,8 +258,8 @@ mod system {
         assert!(!refused.stderr.contains("systemctl"), "it runs: {}", refused.stderr);
         mode(&socket, 0o666);
 
-        // The copied binary is in the first agent's directory, so the second agent's can be made
-        // inaccessible.
+        // Use a second agent to test an inaccessible directory, because the first agent's directory
+        // contains the binary that `nobody` runs.
         let other = Agent::start("pve-2");
         let folder = other.socket().parent().unwrap().to_owned();
         mode(&folder, 0o700);

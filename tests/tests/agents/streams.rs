@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 const CHANGES: u64 = 600;
 const CHANGE_BYTES: usize = 16 * 1024;
 
-/// Sentinel document, written until a follower has subscribed.
+/// Path of a marker document. It is written repeatedly until the watching CLI process reports it,
+/// which shows that the process has subscribed.
 const BEGIN: &str = "the-begin";
 
 /// A slow consumer must not miss changes silently.
@@ -27,7 +28,7 @@ fn slow_reader_gets_gap_count_and_exits_1() {
         let mut watch = Follower::of(&agent, &[&["settings", "watch", "--json"], options].concat());
 
         for n in 1..=CHANGES {
-            // Each value differs from the one before, since an equal one is not written.
+            // Use a different value each time, because a write that changes nothing is skipped.
             let text = n.to_string().repeat(CHANGE_BYTES / n.to_string().len());
             agent.set("much", json!({"n": n, "text": text}));
         }
@@ -105,7 +106,7 @@ fn hung_agent_times_out_and_follower_resumes() {
     });
     agent.resume();
 
-    // The follower reconnects and resumes from its last position.
+    // The watching CLI process must reconnect and resume from its last position.
     agent.set("a/b", json!({"x": 3}));
     let item = watch.next().expect("it goes on");
     assert_eq!((&item["path"], &item["set"]["x"]), (&json!("a/b"), &json!(3)));
@@ -128,8 +129,8 @@ impl Follower {
         let follows = AtomicBool::new(false);
         thread::scope(|scope| {
             scope.spawn(|| {
-                // The follower sees no changes from before it subscribed, so write until it reports
-                // one.
+                // The command only sees changes made after it has subscribed, so keep writing until
+                // it reports one.
                 while !follows.load(Ordering::Relaxed) {
                     agent.set(BEGIN, json!({ "now": format!("{:?}", Instant::now()) }));
                     thread::sleep(POLL);

@@ -40,7 +40,8 @@ fn node_failure_notifies_each_target_once() {
     }
 }
 
-/// With `PEERAGE_TESTS_SOAK=600`, the server is down for ten minutes.
+/// Notifications queued while the mail server is down must survive killing all agents. With
+/// `PEERAGE_TESTS_SOAK=600`, the server is down for ten minutes.
 #[test]
 fn queued_mail_survives_outage_and_agent_kills() {
     let (mut fleet, mail) = (Fleet::create(3), RecordingServer::start(Protocol::Smtp));
@@ -184,7 +185,8 @@ fn webhook_target(server: &RecordingServer, scheme: &str) -> Value {
     json!({"type": "webhook", "method": "post", "url": format!("{scheme}://localhost:{}/in?a=1", server.port)})
 }
 
-/// Sets a matcher and waits until all nodes have applied it.
+/// Sets the rule that routes notifications to targets (a matcher), and waits until all nodes have
+/// applied it.
 fn set_matcher(fleet: &Fleet, mut matcher: Value) {
     matcher["type"] = json!("matcher");
     fleet[0].set("notify/rule", matcher);

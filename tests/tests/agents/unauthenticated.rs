@@ -1,6 +1,7 @@
-//! Unauthenticated peers cannot block joins, exhaust memory or flood the log.
+//! Tests that unauthenticated peers cannot block joins, exhaust memory or flood the log.
 //!
-//! The limits are ten times the benchmark results (`--rows strangers`), and twice for memory.
+//! The time limits are ten times the results of the benchmark (`--rows strangers`), and the memory
+//! limits are twice its results.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -27,8 +28,8 @@ const HTTP_GROWTH_BYTES_MAX: f64 = 100e6;
 /// Maximum number of log lines that unauthenticated peers may cause.
 const LINES_MAX: usize = 20;
 
-/// Minimum number of attacker connections before the join starts. Raised to the number of source
-/// addresses if that is larger, so that all slots are taken.
+/// Minimum number of attacker connections before the join starts. An attack from more addresses
+/// than this waits for one connection per address, to fill all of the agent's connection slots.
 const CONNECTIONS: u64 = 150;
 
 /// Maximum size of a handshake packet, in bytes.
@@ -103,7 +104,8 @@ fn unvalidated_address_is_amplification_limited() {
     let agent = Agent::start("pve-1");
     agent.create("north");
     let to = SocketAddr::from((Ipv4Addr::LOCALHOST, agent.port().unwrap()));
-    // The test proxies the first packet, so the agent's responses never reach the attacker.
+    // Simulate a spoofed source address: capture the attacker's first packet and resend it from a
+    // socket that never answers the agent.
     let near = UdpSocket::bind((ATTACKER_ADDRESS, 0)).unwrap();
     let far = UdpSocket::bind((ATTACKER_ADDRESS, 0)).unwrap();
     let attackers =
@@ -120,7 +122,7 @@ fn unvalidated_address_is_amplification_limited() {
     }
     let all: usize = answered.iter().sum();
     println!("{sent} bytes had {all} sent, in {} packets", answered.len());
-    // quinn checks the bound before each packet, so the last one may go beyond it.
+    // Allow one extra packet, because quinn checks the limit before it sends each packet.
     let most = 3 * sent + PACKET_BYTES;
     assert!(!answered.is_empty() && all <= most, "{sent} bytes had {answered:?} sent");
 }
@@ -163,7 +165,8 @@ mod system {
 
     use super::*;
 
-    /// Attackers with one connection per address must not be able to occupy every slot for joiners.
+    /// Attackers with one idle connection from each of many addresses must not be able to fill all
+    /// of the connection slots for joining nodes.
     #[test]
     fn distributed_silent_peers_do_not_block_joins() {
         assert_withstands(Attack::Silence, MANY_SOURCES);

@@ -45,13 +45,13 @@ mod system {
     /// Number of responses left unread.
     const UNREAD: usize = 60;
 
-    /// Ten times the benchmark result (`--rows users`).
+    /// Maximum latency of a status request. It is ten times the result of the `users` benchmark.
     const STATUS_WITHIN: Duration = Duration::from_millis(500);
 
     const GROWS_BY_MAX_BYTES: f64 = 400e6;
 
-    /// If buffered in full, 60 unread responses from a 20 MB store take 2,400 MB and get the node
-    /// declared down.
+    /// Responses must be streamed. If they were buffered in full, 60 unread responses from a 20 MB
+    /// store would take 2,400 MB and get the node declared down.
     #[test]
     fn unread_responses_use_bounded_memory_and_time() {
         let Some(agent) = start_multi_user_agent() else { return };
@@ -59,8 +59,8 @@ mod system {
         for n in 0..DOCUMENTS {
             agent.set(&format!("logs/{n:02}"), json!({ "text": "x".repeat(DOCUMENT_BYTES) }));
         }
-        // A debug build encodes JSON much more slowly, so allow a delay of five times the time to
-        // read one response.
+        // Scale the latency limit to five times the time for one full response, because a debug
+        // build encodes JSON much more slowly.
         let began = Instant::now();
         assert_eq!(User::ROOT.get(&agent, "settings").unwrap().status, 200);
         let bound = STATUS_WITHIN.max(began.elapsed() * 5);
@@ -85,7 +85,8 @@ mod system {
         }
     }
 
-    /// Sends all requests at once.
+    /// Sends [`UNREAD`] requests for `path`, and returns their connections without reading the
+    /// responses.
     fn send_unread_requests(user: User, agent: &Agent, path: &str) -> Vec<UnixStream> {
         let open = user.request_without_reading(agent, path, UNREAD);
         assert_eq!(open.len(), UNREAD);

@@ -115,7 +115,8 @@ fn every_injected_bug_violates_its_invariant() {
             vec![Invariant::AcknowledgedMeansKept, Invariant::CommitBeforeSend],
         ),
         (InjectedBug::ReusesIncarnation, vec![Invariant::DotsAreUnique]),
-        // The lost change may be a setting or a removal.
+        // This bug loses a change, which can be a setting or a member removal, so either invariant
+        // can fail.
         (
             InjectedBug::AcceptsTruncatedSessions,
             vec![Invariant::AlwaysWritable, Invariant::RemovedStaysRemoved],

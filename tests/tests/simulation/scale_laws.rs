@@ -22,7 +22,8 @@ fn idle_datagrams_per_second(nodes: usize) -> f64 {
 fn idle_traffic_is_independent_of_cluster_size() {
     let few = idle_datagrams_per_second(10);
     let many = idle_datagrams_per_second(150);
-    // One heartbeat every 0.7 s, and one probe of another member every 6 s.
+    // Each node should send about 1.6 datagrams per second: a heartbeat every 0.7 s and a probe
+    // every 6 s.
     assert!((1.5..1.7).contains(&few), "{few}");
     assert!((many / few - 1.0).abs() < 0.05, "{few} and {many}");
 }
@@ -47,7 +48,8 @@ fn failure_among_150_is_detected_within_seconds() {
     assert_eq!(sim.false_downs(), 0);
 }
 
-/// If every node dialled the dead agent, all of them would connect to it on its return.
+/// Only a few nodes should probe a killed agent. If every node kept dialling it, all of them would
+/// connect to it when it returns.
 #[test]
 fn killed_agent_among_300_is_dialled_by_few() {
     let mut sim = SwimSim::new(300, 0.01, 5);
@@ -56,7 +58,8 @@ fn killed_agent_among_300_is_dialled_by_few() {
         sim.advance(Duration::from_secs(10));
         sim.kill_agent(dead);
         sim.until_all_see(299 - dead, Duration::from_secs(1)).expect("all know");
-        // The 16 nodes that have it in their active view, and six indirect probers for each.
+        // The limit allows for the agent's 16 direct neighbours, each of which asks six other nodes
+        // to probe it.
         assert!(sim.refused_count() <= 16 * 7, "{}", sim.refused_count());
     }
     assert_eq!(sim.false_downs(), 0);
@@ -70,8 +73,8 @@ fn heavy_loss_causes_no_false_positive_among_100() {
     assert_eq!(sim.false_downs(), 0);
 }
 
-/// Requesting random parts of the member table would make a restarted node miss the last few
-/// members.
+/// A restarted node must learn the state of every member quickly. It would miss the last few if it
+/// requested parts of the member table at random.
 #[test]
 fn restarted_node_learns_300_members_despite_loss() {
     let mut sim = SwimSim::new(300, 0.25, 1);
@@ -81,7 +84,8 @@ fn restarted_node_learns_300_members_despite_loss() {
         sim.kill_agent(node);
         sim.until_all_see(298, MINUTE).expect("all know");
         sim.restart(node);
-        // After this time the node may declare members down that it has not heard of.
+        // The limit is ten seconds because, after that, the restarted node can declare down any
+        // member that it has not heard of.
         sim.until_all_see(299, Duration::from_secs(10)).expect("it is back");
     }
     assert_eq!(sim.false_downs(), 0);

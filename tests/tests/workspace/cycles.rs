@@ -71,7 +71,7 @@ struct Folder {
     name: String,
     /// The path of the parent module.
     module: Name,
-    /// The file that defines each name which the parent module imports.
+    /// Maps each name that the parent module imports from one of its files to that file.
     reexports: BTreeMap<String, String>,
     files: BTreeMap<String, Sources>,
 }

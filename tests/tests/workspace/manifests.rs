@@ -93,7 +93,8 @@ fn proto_crates_depend_on_no_io_library() {
     }
 }
 
-/// A profile override names one package, so a new crate would silently be optimized for size.
+/// The `dist` profile optimizes for size, except for the packages that it lists by name. This
+/// catches a new `proto` crate that is missing from that list.
 #[test]
 fn dist_profile_optimizes_every_proto_crate_for_speed() {
     let overrides = &manifest("")["profile"]["dist"]["package"];

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Resolver;
 
-/// A host's resolver, in memory.
+/// An in-memory table of host names and addresses, with configurable lookup latency.
 #[derive(Debug, Clone, Default)]
 pub struct Zone {
     hosts: Arc<Mutex<BTreeMap<String, Vec<IpAddr>>>>,

@@ -1,4 +1,4 @@
-//! `peerage acme account`.
+//! The `peerage acme account` commands, which manage ACME accounts.
 
 use std::path::PathBuf;
 
@@ -28,7 +28,7 @@ pub enum AccountCommand {
     Add(AddArgs),
     /// List the accounts
     List,
-    /// Show an account and who agreed to its terms
+    /// Show an account, including who accepted the CA's terms of service
     Show(AccountNameArg),
     /// Change the contacts of an account
     Update {
@@ -54,7 +54,7 @@ pub enum AccountCommand {
 
 #[derive(Debug, Args)]
 pub struct AccountNameArg {
-    /// The account
+    /// The name of the ACME account
     #[arg(add = accounts())]
     name: String,
 }
@@ -70,13 +70,14 @@ pub struct AddArgs {
     /// An email address at which the CA can contact you; may be repeated
     #[arg(long, value_name = "MAIL")]
     contact: Vec<String>,
-    /// Agree to the CA's terms; otherwise their URL is shown on a terminal and you are asked
+    /// Agree to the CA's terms of service; without this option, the command shows their URL and
+    /// asks
     #[arg(long)]
     agree_tos: bool,
     /// The key id for external account binding (EAB), if the CA requires one
     #[arg(long, value_name = "ID", requires = "eab_hmac_key")]
     eab_kid: Option<String>,
-    /// The EAB key: - reads it from stdin, @FILE from a file
+    /// The key for external account binding (EAB): - reads it from stdin, @FILE from a file
     #[arg(long, value_name = "-|@FILE", requires = "eab_kid")]
     eab_hmac_key: Option<String>,
     /// Root certificates for verifying the CA's server, in PEM [default: those of the host]

@@ -8,7 +8,7 @@ use crate::table::Table;
 use crate::text::printable;
 use crate::{CliResult, Client, Console};
 
-/// The examples at the end of the help.
+/// The usage examples shown at the end of `peerage ca --help`.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   peerage ca init --permit lab.example.org
@@ -36,7 +36,7 @@ pub enum CaCommand {
     Show,
     /// Print the root certificates for clients to trust, in PEM
     Export,
-    /// Create a new root; clients may trust either root until --finish
+    /// Create a new root certificate; the old root stays in use alongside it until you run --finish
     Rotate {
         /// An additional domain or network that the new root may sign for; may be repeated
         #[arg(long, value_name = "DOMAIN|NETWORK", conflicts_with = "finish")]

@@ -1,4 +1,4 @@
-//! `peerage cert`.
+//! The `peerage cert` commands, which order, renew, revoke and import certificates.
 
 use clap::{Args, Subcommand};
 use peerage_api::certs::{
@@ -11,7 +11,7 @@ use super::{confirm, import, report, show};
 use crate::completion::{certs, nodes};
 use crate::{CliResult, Client, Console};
 
-/// The examples at the end of the help.
+/// The usage examples shown at the end of `peerage cert --help`.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   peerage cert plan hosts '{node}.example.org' --count 1000
@@ -30,15 +30,16 @@ pub enum CertCommand {
     Plan {
         #[command(flatten)]
         spec: CertSpecArgs,
-        /// Plan for this number of nodes
+        /// Calculate the plan for a cluster with this many nodes
         #[arg(long, value_name = "N")]
         count: Option<u32>,
     },
     /// List the certificates, earliest expiry first
     List,
-    /// Show a certificate: its steps, each node's pre-flight results, and the nodes that serve it
+    /// Show a certificate: the progress of its order, each node's pre-flight checks, and the nodes
+    /// that serve it
     Show {
-        /// The certificate
+        /// The name of the certificate
         #[arg(add = certs())]
         name: String,
     },
@@ -60,7 +61,7 @@ pub enum CertCommand {
     /// Stop renewing a certificate and using it for the web UI; its files are kept, and it is not
     /// revoked
     Remove {
-        /// The certificate
+        /// The name of the certificate
         #[arg(add = certs())]
         name: String,
     },
@@ -84,10 +85,10 @@ pub struct AddArgs {
 
 #[derive(Debug, Args)]
 pub struct Target {
-    /// The certificate
+    /// The name of the certificate
     #[arg(add = certs())]
     name: String,
-    /// Only the certificate of this node, if each node has its own
+    /// If each node has its own certificate, act only on the certificate of the named node
     #[arg(long, value_name = "NODE", add = nodes())]
     on: Option<String>,
 }
@@ -145,7 +146,8 @@ async fn add(args: AddArgs, client: &Client, console: &mut Console) -> CliResult
     let (name, fields) = args.spec.into_fields(client, console).await?;
     let mut planned = PlanCert { name: name.clone(), fields: fields.clone(), count: None };
     planned.fields.extend(args.unset.iter().map(|field| (field.clone(), serde_json::Value::Null)));
-    // Ignore a planning error: the write below reports invalid fields.
+    // An error from planning is ignored, because the `SetCert` call below reports invalid fields
+    // anyway.
     if let Ok(plan) = client.call(&planned).await
         && plan.seconds > 0
     {

@@ -21,15 +21,18 @@ use crate::{CliResult, Client, Console};
 /// Maximum size of a chain or key file, in bytes.
 const PEM_BYTES_MAX: u64 = 64 * 1024;
 
-/// Maximum length of a name derived from a directory. Leaves space for a numeric suffix.
+/// Maximum length of a certificate name that is derived from a directory name. It leaves space for
+/// a numeric suffix that makes the name unique.
 const NAME_CHARS_MAX: usize = 60;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// For certbot: /etc/letsencrypt, or one live/NAME. For acme.sh: ~/.acme.sh, or one DOMAIN. For
-    /// Proxmox VE: /etc/pve for this host's certificate, or one nodes/NAME
+    /// The directory to import from. For certbot: /etc/letsencrypt, or one live/NAME. For acme.sh:
+    /// ~/.acme.sh, or one DOMAIN. For Proxmox VE: /etc/pve for this host's certificate, or one
+    /// nodes/NAME
     folder: PathBuf,
-    /// Fields for each certificate. With account=NAME it is renewed when due
+    /// Fields to set on each imported certificate. With account=NAME, the certificate is renewed
+    /// when due
     #[arg(value_name = "FIELD=VALUE", add = assignments_of("certs"))]
     fields: Vec<Assignment>,
     /// The name of the certificate, if there is only one [default: the name of its directory]
@@ -40,7 +43,7 @@ pub struct ImportArgs {
     dry_run: bool,
 }
 
-/// A certificate in the directory of another program.
+/// A certificate and its key, found in a directory of certbot, acme.sh or Proxmox VE.
 #[derive(Debug, Serialize)]
 struct DiscoveredCert {
     name: String,
@@ -122,7 +125,8 @@ async fn import_all(
 impl DiscoveredCert {
     /// Returns the certificate directly in `folder`, if there is one.
     fn at(folder: &Path) -> Option<Self> {
-        // In Proxmox VE, `local` is a symlink to the directory named after the node.
+        // Resolve symlinks to get the real directory name: in Proxmox VE, `local` links to the
+        // directory named after the node.
         let real = folder.canonicalize().ok()?;
         let base = real.file_name()?.to_str()?;
         let domain = base.strip_suffix("_ecc").unwrap_or(base);
@@ -132,7 +136,8 @@ impl DiscoveredCert {
             ("acme.sh", domain, "fullchain.cer", domain_key.as_str()),
             ("Proxmox VE", proxy.as_str(), "pveproxy-ssl.pem", "pveproxy-ssl.key"),
         ];
-        // An unreadable file still counts as found, so that the error names it.
+        // Check only that the file exists. If it is unreadable, the later read fails with an error
+        // that names the file.
         let file = |name: &str| {
             let path = folder.join(name);
             path.symlink_metadata().ok().and(path.to_str()).map(str::to_owned)

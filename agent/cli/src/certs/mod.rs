@@ -1,4 +1,4 @@
-//! `peerage acme`, `peerage cert` and `peerage ca`.
+//! The certificate commands: `peerage acme`, `peerage cert` and `peerage ca`.
 
 mod account;
 pub(super) mod ca;
@@ -48,7 +48,7 @@ pub(super) async fn acme(
     }
 }
 
-/// Prints `answer` as JSON with `--json`, otherwise prints the message.
+/// Prints `answer` as JSON if `--json` was given, and otherwise prints `message`.
 fn report(answer: &impl Serialize, message: impl Display, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.json(answer);
@@ -57,8 +57,8 @@ fn report(answer: &impl Serialize, message: impl Display, console: &mut Console)
     Ok(())
 }
 
-/// Asks for confirmation of an irreversible action. Without a terminal, it fails and asks for
-/// `--yes`.
+/// Asks the user to confirm an irreversible action. Without a terminal, returns an error that
+/// suggests `--yes`.
 fn confirm(means: &str, question: &str, console: &mut Console) -> CliResult {
     if !console.can_prompt() {
         let error = ApiError::new(ErrorCode::Refused, format!("nothing was changed: {means}"));

@@ -1,4 +1,4 @@
-//! `peerage acme plugin`.
+//! The `peerage acme plugin` commands, which manage ACME challenge plugins.
 
 use clap::Subcommand;
 use peerage_api::certs::{AcmePlugin, ListPlugins, RemovePlugin, SetPlugin, TestPlugin};
@@ -20,11 +20,12 @@ pub enum PluginCommand {
         /// The plugin's name
         #[arg(add = plugins())]
         name: String,
-        /// For http-01: standalone, webroot or proxy. For dns-01: rfc2136, exec or dns
+        /// The plugin type. For http-01 challenges: standalone, webroot or proxy. For dns-01
+        /// challenges: rfc2136, exec or dns
         #[arg(value_name = "TYPE", add = types_of(SECTION))]
         kind: String,
-        /// Its fields, as listed by `peerage settings schema acme/plugins`; pass secrets as FIELD=-
-        /// or FIELD=@FILE
+        /// The plugin's fields, as listed by `peerage settings schema acme/plugins`; pass secrets
+        /// as FIELD=- or FIELD=@FILE
         #[arg(value_name = "FIELD=VALUE", add = assignments_of(SECTION))]
         fields: Vec<Assignment>,
         /// A field to remove; may be repeated
@@ -33,9 +34,9 @@ pub enum PluginCommand {
     },
     /// List the plugins
     List,
-    /// Publish a challenge and check it from several nodes, without a CA
+    /// Test a plugin: publish a challenge and check it from several nodes, without contacting a CA
     Test {
-        /// The plugin
+        /// The name of the plugin
         #[arg(add = plugins())]
         name: String,
         /// The DNS name or IP address to test with
@@ -43,7 +44,7 @@ pub enum PluginCommand {
     },
     /// Remove a plugin that no certificate uses
     Remove {
-        /// The plugin
+        /// The name of the plugin
         #[arg(add = plugins())]
         name: String,
     },

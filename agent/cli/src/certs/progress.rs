@@ -19,16 +19,17 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct CertWaitArgs {
-    /// Return at once; the nodes continue in the background
+    /// Do not wait for the certificate; the nodes continue the order in the background
     #[arg(long)]
     no_wait: bool,
-    /// How long to wait; after that the command exits with 6 and the nodes continue
+    /// How long to wait for the certificate; after that the command exits with code 6, and the
+    /// order continues in the background
     #[arg(long, value_name = "SPAN", default_value = "10m")]
     timeout: Span,
 }
 
-/// Prints each step, and succeeds only if the certificate ends up deployed or disabled. With `on`,
-/// only that node's certificate is considered.
+/// Polls a certificate order and prints each step. Succeeds only if the certificate ends up
+/// deployed or disabled. If `on` names a node, only that node's certificate is considered.
 pub(super) async fn follow(
     mut cert: Cert,
     on: Option<&str>,

@@ -12,7 +12,8 @@ use crate::table::Table;
 use crate::text::{count, or_unknown, unquoted, value};
 use crate::{CliResult, Console};
 
-/// Maximum number of instances shown in full, worst first. The node table lists all of them.
+/// Maximum number of per-node certificates that `cert show` prints in detail, those in the worst
+/// state first. The deployment table still lists every node.
 const INSTANCES_MAX: usize = 5;
 
 pub(super) fn list(certs: &[Cert], console: &mut Console) -> CliResult {
@@ -121,7 +122,7 @@ fn deployments(instances: &[CertInstance]) -> Table {
     table
 }
 
-/// Renders the pre-flight results, one row per node.
+/// Renders the results of the pre-flight challenge checks as a table, with one row per node.
 pub(super) fn findings(findings: &[Finding]) -> Table {
     let mut table = Table::new(&["CHECKED FROM", "NAME", "TARGET", "PRE-FLIGHT"]);
     for Finding { from, name, target, fault } in findings {
@@ -173,7 +174,7 @@ pub(super) fn fields(fields: &Fields) -> String {
     Vec::from_iter(fields.iter().map(|(field, set)| format!("{field}={}", value(set)))).join(" ")
 }
 
-/// Returns the API name of a state.
+/// Returns the string that a state enum serializes to in the API.
 pub(super) fn state_name(state: impl Serialize) -> String {
     unquoted(&serde_json::to_value(state).unwrap_or_default())
 }

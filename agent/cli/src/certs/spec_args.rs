@@ -16,8 +16,8 @@ pub struct CertSpecArgs {
     /// The name of the certificate
     #[arg(add = certs())]
     name: String,
-    /// Its DNS names and addresses, in which {node} stands for each node's name, and its fields, as
-    /// listed by `peerage settings schema certs`
+    /// The certificate's DNS names and IP addresses, in which {node} stands for each node's name,
+    /// and its fields, as listed by `peerage settings schema certs`
     #[arg(value_name = "DOMAIN|FIELD=VALUE", add = assignments_of("certs"))]
     terms: Vec<Term>,
     /// The issuer: the internal CA, or the CA of an account [default: the only account]

@@ -16,7 +16,7 @@ use crate::table::Table;
 use crate::text::{count, one_line, or_unknown};
 use crate::{CliResult, Client, Console};
 
-/// Maximum number of concurrent power requests.
+/// Maximum number of start, stop and other power requests in flight at once.
 const CONCURRENCY: usize = 8;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -50,7 +50,8 @@ pub enum GuestCommand {
     Resume(PowerArgs),
     /// Add or remove tags of guests
     Tag {
-        /// Guests as NODE/[ENGINE:]NAME, or a target such as node:pve-1 name:web-*
+        /// Guests as NODE/[ENGINE:]NAME, or a filter that selects them, such as node:pve-1
+        /// name:web-*
         #[arg(required = true)]
         guests: Vec<String>,
         #[command(flatten)]
@@ -60,7 +61,7 @@ pub enum GuestCommand {
 
 #[derive(Debug, Args)]
 pub struct PowerArgs {
-    /// Guests as NODE/[ENGINE:]NAME, or a target such as tag:prod state:running
+    /// Guests as NODE/[ENGINE:]NAME, or a filter that selects them, such as tag:prod state:running
     #[arg(required = true)]
     guests: Vec<String>,
     /// The timeout per guest, up to 1h [default: 60s; for Docker and Podman the container's stop
@@ -73,7 +74,7 @@ pub struct PowerArgs {
     /// Only show the selected guests
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation on a terminal when a target selects the guests
+    /// Do not ask for confirmation when the guests are selected by a filter
     #[arg(long, short)]
     yes: bool,
 }

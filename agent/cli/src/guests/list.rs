@@ -1,4 +1,4 @@
-//! `peerage guests` and `peerage who-has`.
+//! The `peerage guests` and `peerage who-has` commands, which list and find VMs and containers.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::{CliResult, Client, Console};
 /// Debounce delay of `--watch`, so that a burst of changes prints one list.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
-/// Refresh interval of loads and ages on a terminal.
+/// Interval at which `--watch` redraws on a terminal, to keep the displayed CPU, memory and age
+/// current.
 const REFRESH: Duration = Duration::from_secs(5);
 
 /// List the VMs and containers of all nodes.

@@ -1,4 +1,5 @@
-//! `peerage tree`, `peerage guests`, `peerage guest`, `peerage who-has` and `peerage node`.
+//! The commands for guests (VMs and containers) and node maintenance: `peerage tree`, `guests`,
+//! `guest`, `who-has` and `node`.
 
 pub(super) mod guest;
 pub(super) mod list;

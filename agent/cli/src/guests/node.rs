@@ -33,11 +33,11 @@ pub enum NodeCommand {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Start the guests that a drain stopped, and end the maintenance
+    /// End the maintenance of a node, and start the guests that `peerage node drain` stopped
     Resume(MaintenanceArgs),
     /// Add or remove tags of nodes
     Tag {
-        /// Node names, or a target such as name:pve-* state:alive
+        /// Node names, or a filter that selects nodes, such as name:pve-* state:alive
         #[arg(required = true, add = nodes())]
         nodes: Vec<String>,
         #[command(flatten)]
@@ -53,7 +53,7 @@ pub struct MaintenanceArgs {
     /// Only show what would be done
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait for the guests
+    /// Return without waiting for the guests to stop or start
     #[arg(long)]
     detach: bool,
     /// Only set or clear the maintenance flag and leave the guests alone; also works for an offline

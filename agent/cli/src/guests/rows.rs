@@ -1,4 +1,5 @@
-//! Formats guests and engine problems for display.
+//! Formats guests for display, and reports engines (such as Docker or libvirt) whose guests could
+//! not be listed.
 
 use std::time::SystemTime;
 
@@ -43,7 +44,8 @@ pub(super) fn table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> Table {
     table
 }
 
-/// Formats the state, with the engine's own status if it differs, and with the age of stale data.
+/// Formats a guest's state. Adds the status reported by its engine (such as Docker) if that
+/// differs, and the age of the data if it is stale.
 pub(super) fn state(guest: &Guest) -> String {
     let (state, word) = (guest.state.as_str(), &guest.engine_state);
     match guest.age_s {
@@ -73,7 +75,8 @@ pub(super) fn memory(guest: &Guest) -> String {
     guest.memory_bytes.map_or(UNKNOWN.to_owned(), |bytes| ByteSize(bytes).to_string())
 }
 
-/// Prints the reasons why a list may be incomplete.
+/// Prints why a guest list might be incomplete: nodes that do not respond, and engines that report
+/// errors.
 pub(super) fn print_problems(branches: &[Branch], console: &mut Console) {
     for branch in branches {
         if !branch.known {

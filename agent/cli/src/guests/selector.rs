@@ -1,4 +1,4 @@
-//! Selects the guests that a command acts on, by name or by a target expression.
+//! Selects the guests that a command acts on, by name or by a filter such as `tag:prod`.
 
 use peerage_api::guests::{GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
@@ -35,15 +35,16 @@ pub(super) async fn select_one(text: &str, client: &Client) -> Result<Guest, Api
 /// The guests that a command acts on.
 pub(super) struct GuestSelection {
     pub(super) guests: Vec<Guest>,
-    /// Whether they were selected by a target expression rather than by name.
+    /// Whether the guests were selected by a filter such as `tag:prod` rather than by name.
     pub(super) is_target: bool,
-    /// The nodes whose guests are unknown and may also match the target.
+    /// The names of nodes whose guests could not be listed. Guests on these nodes might also match
+    /// the filter.
     unknown: Vec<String>,
 }
 
 impl GuestSelection {
-    /// Returns the result of a command that succeeded for all selected guests: an error if some
-    /// nodes were skipped.
+    /// Returns an error if the selection is incomplete, because the guests of some nodes could not
+    /// be listed.
     pub(super) fn check_complete(&self) -> CliResult {
         if self.unknown.is_empty() {
             return Ok(());
@@ -56,17 +57,18 @@ impl GuestSelection {
     }
 }
 
-/// Resolves several names, or a target expression, to guests.
+/// Resolves several guest names, or a filter such as `tag:prod`, to guests.
 ///
 /// # Errors
-/// Same as [`select_one`], or if the arguments are neither names nor a target in which every term has a
-/// key.
+/// Same as [`select_one`], or if the arguments are neither names nor a filter made only of
+/// `key:value` terms.
 pub(super) async fn select_many(
     words: &[String],
     client: &Client,
     console: &mut Console,
 ) -> Result<GuestSelection, ApiError> {
-    // The value of a term may contain a slash, as in an image name.
+    // A slash alone does not make an argument a `NODE/NAME`: a `key:value` filter term can contain
+    // one too, as in an image name.
     let is_name = |word: &String| word.split_once('/').is_some_and(|(node, _)| !node.contains(':'));
     if words.iter().all(is_name) {
         let mut guests: Vec<Guest> = Vec::new();

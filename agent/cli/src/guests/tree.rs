@@ -1,4 +1,4 @@
-//! `peerage tree`.
+//! The `peerage tree` command, which prints the nodes and their guests as a tree.
 
 use clap::Args;
 use peerage_api::guests::{Branch, GetTree, Guest};
@@ -22,7 +22,8 @@ pub(crate) async fn tree(args: TreeArgs, client: &Client, console: &mut Console)
     if console.wants_json() {
         return console.json(&branches);
     }
-    // A user who may view one guest is not necessarily allowed to view the local node.
+    // Fall back to a generic title on error: a user who is allowed to view a guest might not be
+    // allowed to read this node's status.
     let name = match client.call(&GetStatus {}).await {
         Ok(status) => {
             status.datacenter.map_or("(standalone)".to_owned(), |datacenter| datacenter.name)

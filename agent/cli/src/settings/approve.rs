@@ -1,4 +1,6 @@
-//! `peerage settings approve`: lists and approves the destinations of withheld secrets.
+//! The `peerage settings approve` command. A stored secret is withheld when its destination, such
+//! as a server address, was changed by someone who cannot read it. This command lists such
+//! documents and approves the new destination.
 
 use clap::Args;
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
@@ -12,7 +14,8 @@ use super::{CliResult, Client, Console, WaitArgs, check_wait};
 
 #[derive(Debug, Args)]
 pub struct ApproveArgs {
-    /// The document; if omitted, list those that await approval
+    /// The document whose destination to approve; if omitted, list the documents that await
+    /// approval
     #[arg(add = paths())]
     path: Option<String>,
     /// Do not ask for confirmation
@@ -44,7 +47,8 @@ pub(super) async fn approve(
     if let Some(pending) = pending.as_ref().filter(|_| yes && !console.wants_json()) {
         console.table(&destination(pending))?;
     }
-    // Send the ETag, so that a destination that changed after this lookup is not approved unseen.
+    // Send the document's ETag, so that the approval fails if the destination changed after it was
+    // shown to the user.
     let if_match = match pending {
         Some(pending) => pending.etag,
         None => {
@@ -64,15 +68,16 @@ pub(super) async fn approve(
     check_wait("the approval", &outcome.wait)
 }
 
-/// Warns if the secrets of a document are withheld. Errors are ignored, since older agents and
-/// backups do not support the query.
+/// Warns if a document's secrets are withheld until its destination is approved. Errors are
+/// ignored, because older agents and backups do not support the query.
 pub(super) async fn warn_if_pending(path: &str, client: &Client, console: &mut Console) {
     if let Ok(Some(pending)) = find_pending(path, client).await {
         warn(&pending, console);
     }
 }
 
-/// Warns of every document whose secrets are withheld, after a write to many documents.
+/// Warns about every document whose secrets are withheld until its destination is approved. Called
+/// after a write to many documents.
 pub(super) async fn warn_of_all_pending(client: &Client, console: &mut Console) {
     let all = client.call(&ListPendingApprovals::default()).await.unwrap_or_default();
     all.iter().for_each(|pending| warn(pending, console));

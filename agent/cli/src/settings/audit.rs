@@ -1,4 +1,5 @@
-//! `settings history --by` and `settings revert --by`: the audit log of one node.
+//! The `settings history --by` and `settings revert --by` commands, which list and revert the
+//! changes made by one node.
 
 use peerage_api::audit::{
     AuditEntry, AuditEntryKind, ListAuditEntries, LostField, NodeRevertOutcome, RevertNodeChanges,
@@ -83,7 +84,8 @@ pub(super) fn describe_revert(RevertedDocument { path, set, unset }: &RevertedDo
     format!("{path}: {}", what.join("; "))
 }
 
-/// Describes a revert: one line per item, then a summary.
+/// Formats the result of `settings revert --by`: one line per affected document, field, invitation
+/// or member, then a summary.
 fn report_lines(taken: &NodeRevertOutcome) -> Vec<String> {
     let NodeRevertOutcome { node, documents, lost, invites, members, commits, dry_run, .. } = taken;
     let name = &node.name;

@@ -1,4 +1,4 @@
-//! `peerage settings compact`.
+//! The `peerage settings compact` command, which discards the settings history to free disk space.
 
 use peerage_api::ByteSize;
 use peerage_api::settings::{CompactSettings, Compacted, SettingsUsage};

@@ -17,10 +17,10 @@ use super::super::completion::paths;
 use super::write::describe_write;
 use super::{CliError, CliResult, Client, Console, WaitArgs, check_wait, lag};
 
-/// The prefix of the lines that show the error of the last attempt.
+/// The prefix of the comment lines that show the error of the previous save in the editor.
 const NOTE: &str = "#! ";
 
-/// Maximum number of write attempts while others write the same document.
+/// Maximum number of attempts to save a document that keeps being changed concurrently.
 const TRIES_MAX: usize = 16;
 
 /// The `if_match` value that requires the document not to exist.
@@ -80,7 +80,8 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
         };
         let text = match &merged {
             Some(merged) => render_toml(&path, merged, section.as_ref()),
-            // Once the type is chosen, its fields can be shown.
+            // If the user has changed the document's `type`, render the document again to list the
+            // fields of the new type.
             None => match parse_fields(&edited) {
                 Ok(fields) if fields.get("type") != offered.as_ref() => {
                     offered = fields.get("type").cloned();
@@ -100,23 +101,25 @@ pub(super) async fn edit(args: EditArgs, client: &Client, console: &mut Console)
 
 /// What the editor currently shows.
 enum EditorContent {
-    /// The stored document.
+    /// The document as it is stored.
     Seen,
-    /// A rejected edit, with the error.
+    /// An edit that was rejected, with the error.
     Refused(ApiError),
-    /// A merge with conflicting fields. Saving it unchanged confirms it.
+    /// The edit merged with concurrent changes to the same fields. Saving it unchanged accepts the
+    /// merge.
     Merged,
 }
 
 /// Why a document was not saved.
 struct EditSaveError {
     error: ApiError,
-    /// The document merged with concurrent changes, if those touched the same fields.
+    /// Set if concurrent changes touched the same fields as the edit. Holds the merged document, to
+    /// be shown in the editor again.
     merged: Option<Fields>,
 }
 
-/// Writes the difference from the document as last read. Concurrent changes are merged unless they
-/// touch the same field. Returns `None` if nothing differs.
+/// Saves an edit by writing the fields that differ from the document as last read. Concurrent
+/// changes are merged unless they touch the same field. Returns `None` if nothing differs.
 async fn save(
     seen: &mut StampedDocument,
     mut wanted: Fields,
@@ -196,7 +199,7 @@ async fn read(path: &str, client: &Client) -> Result<StampedDocument, ApiError> 
     }
 }
 
-/// Opens `shown` in the editor and returns the edited text.
+/// Opens `initial_text` in the user's editor and returns the edited text.
 async fn run_editor(shown: &str) -> Result<String, CliError> {
     let failed = |error: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Failed, format!("cannot run the editor: {error}"))
@@ -205,7 +208,7 @@ async fn run_editor(shown: &str) -> Result<String, CliError> {
     file.write_all(shown.as_bytes())?;
     let editor = ["VISUAL", "EDITOR"].into_iter().find_map(|name| env::var(name).ok());
     let editor = editor.filter(|editor| !editor.trim().is_empty()).unwrap_or("vi".to_owned());
-    // The variable may also contain options.
+    // Run the editor through the shell, because `VISUAL` or `EDITOR` can include options.
     let command = format!("{editor} \"$1\"");
     let ended = Command::new("sh").args(["-c", &command, "sh"]).arg(file.path()).status().await;
     let ended = ended.map_err(|error| failed(&error))?;
@@ -245,7 +248,8 @@ fn with_file_hint(error: ApiError, place: &Path) -> ApiError {
     ApiError::new(error.code, error.message).hint(hint)
 }
 
-/// Renders a document for editing: its fields, then the unset ones as comments.
+/// Renders a document as TOML for editing. Fields that are not set follow as commented-out
+/// examples.
 fn render_toml(
     path: &str,
     fields: &Fields,
@@ -323,7 +327,8 @@ fn difference(before: &Fields, after: &Fields) -> (Fields, Vec<String>) {
 /// The result of a three-way merge.
 struct ThreeWayMerge {
     fields: Fields,
-    /// The fields that both sides changed differently. They have the local user's value.
+    /// The fields that the user and a concurrent writer set to different values. The merge keeps
+    /// the user's value for them.
     both: BTreeSet<String>,
 }
 

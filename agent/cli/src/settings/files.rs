@@ -1,4 +1,5 @@
-//! `settings export`, `apply` and `diff`: all documents as one JSON text, and back.
+//! The `settings export`, `apply` and `diff` commands, which export all documents as JSON and apply
+//! documents from files.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +16,8 @@ use super::super::source::read_text;
 use super::super::text::{one_line, value};
 use super::{CliError, CliResult, Client, Console, WaitArgs, check_wait, lag};
 
-/// Maximum size of a file to apply, in bytes. Far above the size of all settings of a cluster.
+/// Maximum size of a file to apply, in bytes. It is much larger than all settings of a cluster
+/// together.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
 pub(super) async fn export(client: &Client, console: &mut Console) -> CliResult {
@@ -40,7 +42,7 @@ pub struct ApplyArgs {
     #[arg(long, value_name = "PREFIX")]
     prune: Option<String>,
     /// Write N documents at a time, for a file that is too large for one write. Each part is
-    /// atomic. List a document after those that it refers to
+    /// atomic. In the file, put a document after any documents that it refers to
     #[arg(long, value_name = "N", conflicts_with = "prune")]
     parts: Option<NonZeroUsize>,
     #[command(flatten)]
@@ -63,7 +65,8 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
         wait,
         timeout: Some(timeout),
     };
-    // All parts are checked before the first one is written.
+    // Check the size of every part before writing any, so that an oversized part does not leave the
+    // file half applied.
     for part in &chunks {
         let size = serde_json::to_vec(&request(part)).map_or(0, |json| json.len());
         if size > APPLY_BYTES_MAX {
@@ -106,7 +109,8 @@ pub(super) async fn apply(args: ApplyArgs, client: &Client, console: &mut Consol
     }
 }
 
-/// Rejects a file that lists a document twice: across two parts, the later one would silently win.
+/// Rejects a file that lists a document twice. With `--parts`, the later entry would otherwise
+/// silently overwrite the earlier one.
 fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
     let mut named = BTreeSet::new();
     match documents.iter().find(|document| !named.insert(to_nfc(&document.path))) {
@@ -119,7 +123,7 @@ fn check_no_duplicates(documents: &[Document]) -> Result<(), ApiError> {
     }
 }
 
-/// Combines the results of two parts.
+/// Combines the results of two consecutive writes of `apply --parts`.
 fn combine(before: Applied, after: Applied) -> Applied {
     Applied {
         changed: before.changed + after.changed,
@@ -128,7 +132,8 @@ fn combine(before: Applied, after: Applied) -> Applied {
         // `--parts` excludes `--prune`, so all these paths are changes, not removals.
         paths: [before.paths, after.paths].concat(),
         changes: [before.changes, after.changes].concat(),
-        // Report the outcome of the part that reached fewer nodes.
+        // If the earlier write did not reach the nodes required by `--wait`, report that. Otherwise
+        // report the outcome of the later write.
         wait: if before.wait.met { after.wait } else { before.wait },
         ..after
     }
@@ -165,7 +170,8 @@ fn too_large_error(size: usize) -> ApiError {
     )
 }
 
-/// Adds to the error what the earlier parts wrote, which is not rolled back.
+/// Adds to the error a summary of the parts that `apply --parts` has already written, since these
+/// are not rolled back.
 fn with_partial_result(before: &Applied, error: ApiError) -> ApiError {
     let message = format!("{} (in the parts before it: {})", error.message, summarize(before));
     ApiError { message, ..error }
@@ -206,10 +212,10 @@ fn read(file: &Path, console: &mut Console) -> Result<Vec<Document>, CliError> {
 /// Show what `apply` would change.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
-    /// The file or directory, as for `apply`
+    /// The file or directory to compare with, in a format that `settings apply` accepts
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// As for `apply`: also show the documents that would be removed
+    /// Also show the documents at or below this path that `settings apply --prune` would remove
     #[arg(long, value_name = "PREFIX")]
     prune: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! `settings lag`: the nodes that are not yet in sync with this one.
+//! The `settings lag` command, which lists the nodes whose settings are not yet in sync with this
+//! node's.
 
 use peerage_api::HumanDuration;
 use peerage_api::members::{Lag, ListLag};

@@ -1,4 +1,4 @@
-//! `peerage settings`: one command per verb.
+//! The `peerage settings` subcommands, which read and write the cluster's replicated settings.
 
 mod approve;
 mod audit;
@@ -40,7 +40,7 @@ pub enum SettingsCommand {
     /// Each node reverts by its own clock, even if it is unreachable. So a network change that
     /// locks you out undoes itself.
     Try(write::TryArgs),
-    /// Keep the trial changes of a document
+    /// Confirm the changes made to a document with `settings try`, so that they are not reverted
     Confirm(write::ConfirmArgs),
     /// Remove fields of a document, or the whole document
     Unset(write::UnsetArgs),
@@ -67,12 +67,13 @@ pub enum SettingsCommand {
     /// Resolve a conflict by choosing an edit or setting another value
     #[command(name = "resolve", alias = "settle")]
     Settle(write::ResolveArgs),
-    /// List the secrets that former members know, until you rotate them
+    /// List the secrets that former members still know and that should be rotated
     Secrets,
-    /// List secrets that are withheld from their destination, or approve one such destination
+    /// List secrets that are not being sent because their destination is unapproved, or approve a
+    /// destination
     ///
-    /// A stored secret is only sent to a destination that was set by someone who may read the
-    /// secret, or who supplied it. Concurrent edits, a revert or an expired trial can leave a
+    /// A stored secret is only sent to a destination that was set by someone who is allowed to read
+    /// the secret, or who supplied it. Concurrent edits, a revert or an expired trial can leave a
     /// document with another destination. Approving requires the privilege secrets.audit.
     Approve(approve::ApproveArgs),
     /// Verify the signature of every change that this node stores
@@ -81,7 +82,7 @@ pub enum SettingsCommand {
     Lag,
     /// Show whether a document is applied on each node, and if not, why
     Status(status::StatusArgs),
-    /// Send a test notification, or the metrics, from this node to a target now
+    /// Send a test notification or the current metrics from this node to a configured target
     Test(status::TestArgs),
     /// Print changes as they happen
     Watch(watch::WatchArgs),
@@ -89,7 +90,7 @@ pub enum SettingsCommand {
     Apply(files::ApplyArgs),
     /// Show what `apply` would change, field by field
     Diff(files::DiffArgs),
-    /// Print all documents, for `apply`
+    /// Print all documents in the format that `settings apply` reads
     Export,
     /// Discard the settings history on this node to free disk space
     ///
@@ -131,14 +132,14 @@ pub(super) async fn run(
     }
 }
 
-/// How far a write must replicate before its command returns.
+/// The options that set how many nodes must store a write before the command returns.
 #[derive(Debug, Clone, Args)]
 struct WaitArgs {
     /// Wait until the write is on: this node (local), more than half of the nodes (majority), all,
     /// or N nodes
     #[arg(long, value_name = "local|majority|all|N", default_value = "local")]
     wait: Wait,
-    /// How long to wait; after that the command exits with 6
+    /// How long to wait for replication; after that the command exits with code 6
     #[arg(long, value_name = "SPAN", default_value = "10s")]
     timeout: Span,
 }

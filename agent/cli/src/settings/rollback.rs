@@ -1,4 +1,5 @@
-//! `settings revert --all` and `settings verify`.
+//! The `settings revert --all` and `settings verify` commands, which roll back all settings to an
+//! earlier time and check the signatures of the history.
 
 use peerage_api::audit::LostField;
 use peerage_api::rollback::{
@@ -39,7 +40,8 @@ pub(super) async fn roll_back(
     check_wait("the rollback", &went.wait)
 }
 
-/// Verifies the signatures of the history on the queried node.
+/// Asks the agent to verify the signature of every settings change that it stores, and prints the
+/// result.
 pub(super) async fn verify(client: &Client, console: &mut Console) -> CliResult {
     let verified =
         console.with_progress("checking signatures", client.call(&VerifyHistory {})).await?;

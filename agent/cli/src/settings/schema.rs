@@ -1,4 +1,4 @@
-//! `settings schema`: the fields of each section.
+//! The `settings schema` command, which shows the fields that each settings section defines.
 
 use clap::Args;
 use peerage_api::schema::{FieldInfo, ListSections, SectionInfo};
@@ -14,7 +14,7 @@ pub struct SchemaArgs {
     /// The section, such as storage, or the path of a document; if omitted, all sections
     #[arg(add = sections())]
     section: Option<String>,
-    /// One of its types, such as nfs
+    /// A document type of the section, such as nfs
     #[arg(value_name = "TYPE")]
     of_type: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! `settings list`, `get`, `history`, `secrets` and `conflicts`.
+//! The read-only `settings` commands: `list`, `get`, `history`, `secrets` and `conflicts`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -38,14 +38,15 @@ pub struct ListArgs {
     file: Option<PathBuf>,
 }
 
-/// Returns a client for the backup, if one is given, or else for the agent. Warns if the backup is
-/// damaged.
+/// Returns a client that reads from the backup `file` if one is given, and otherwise from the
+/// agent. Warns if the backup is damaged.
 fn source_client(
     file: Option<PathBuf>,
     client: &Client,
     console: &mut Console,
 ) -> Result<Client, ApiError> {
-    // A damaged backup file is rejected, but an archived directory is read as far as it is intact.
+    // Only a backup directory needs this warning: its intact part is still read, whereas a damaged
+    // backup file is rejected.
     if let Some(folder) = file.as_ref().filter(|file| file.is_dir())
         && let Some(damage) = (client.backups()?.look)(folder)?.damage
     {
@@ -88,7 +89,8 @@ fn warn_violations(path: &str, faults: &[String], console: &mut Console) {
     }
 }
 
-/// Renders one row per field, with its origin if `meta` is given.
+/// Renders a table with one row per field. If `meta` is given, each row also shows who wrote the
+/// field and when.
 fn fields(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> Table {
     let mut table = match meta {
         Some(_) => Table::new(&["FIELD", "VALUE", "STAMP", "WRITER", "ACTOR"]),
@@ -110,10 +112,10 @@ fn fields(fields: &Fields, meta: Option<&BTreeMap<String, FieldMeta>>) -> Table 
 /// Print a document, or the bare value of one of its fields.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// The document
+    /// The path of the document
     #[arg(add = paths())]
     path: String,
-    /// One of its fields
+    /// Print only the value of this field
     #[arg(add = fields_to_name())]
     field: Option<String>,
     /// Show who wrote each field, and when
@@ -202,7 +204,8 @@ pub struct HistoryArgs {
     /// Show everything that this node has signed: its name, id or id prefix
     #[arg(long, value_name = "NODE", conflicts_with = "file", add = nodes())]
     by: Option<String>,
-    /// With --by: the start, as a duration ago (2h), a timestamp (2026-01-02T03:04:05Z), or ever
+    /// With --by: show only changes since this time, given as a duration ago (2h), a timestamp
+    /// (2026-01-02T03:04:05Z), or `ever`
     #[arg(long, value_name = "TIME", requires = "by", default_value = "ever")]
     since: Since,
     /// Read from this backup instead of an agent: a file from `peerage backup`, or a directory

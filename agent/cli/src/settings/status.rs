@@ -1,5 +1,5 @@
-//! `settings status` shows whether a document is applied on each node. `settings test` checks that
-//! a target accepts what a node sends.
+//! The `settings status` command, which shows whether a document is applied on each node, and
+//! `settings test`, which sends a test message to a notification or metrics target.
 
 use clap::Args;
 use peerage_api::apply_status::{ListApplyStatus, NodeApplyStatus, TestTarget};
@@ -37,7 +37,7 @@ pub(super) async fn status(args: StatusArgs, client: &Client, console: &mut Cons
 
 #[derive(Debug, Args)]
 pub struct TestArgs {
-    /// The target, such as notify/ops or metrics/influx
+    /// The path of the notification or metrics target, such as notify/ops or metrics/influx
     path: String,
 }
 

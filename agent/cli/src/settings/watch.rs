@@ -1,4 +1,4 @@
-//! `peerage settings watch`.
+//! The `peerage settings watch` command, which prints settings changes as they happen.
 
 use clap::Args;
 use peerage_api::events::{WatchSettings, WatchedChange};

@@ -43,7 +43,7 @@ pub struct SetArgs {
     wait: WaitArgs,
 }
 
-/// One `FIELD=VALUE`.
+/// A `FIELD=VALUE` argument from the command line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Assignment {
     field: String,
@@ -53,16 +53,17 @@ pub struct Assignment {
 /// The source of an assignment's value.
 #[derive(Debug, Clone, PartialEq)]
 enum AssignmentSource {
-    /// The argument itself.
+    /// A value written directly in the argument.
     Literal(Value),
-    /// The contents of this file.
+    /// The contents of a file, given as `FIELD=@FILE`.
     File(PathBuf),
-    /// The contents of stdin.
+    /// The contents of stdin, given as `FIELD=-`.
     Stdin,
 }
 
 impl AssignmentSource {
-    /// Reads the value. With a `prompt`, the user types it on one line, without echo.
+    /// Reads the value from its source. If the source is stdin and `prompt` is set, the user is
+    /// asked to type one line, without echo.
     fn value(self, prompt: Option<&str>, console: &mut Console) -> Result<Value, CliError> {
         match self {
             Self::Literal(value) => Ok(value),
@@ -70,7 +71,8 @@ impl AssignmentSource {
                 Some(field) => prompt_secret(field, console).map(Value::String),
                 None => Ok(Value::String(console.read_all()?)),
             },
-            // Keep the contents byte for byte, since a program reads them back later.
+            // Do not trim or decode the file, because the program that later uses the value needs
+            // its exact contents.
             Self::File(path) => match fs::read_to_string(&path) {
                 Ok(text) => Ok(Value::String(text)),
                 Err(error) => {
@@ -128,10 +130,10 @@ pub(super) async fn set(args: SetArgs, client: &Client, console: &mut Console) -
     write(&request, client, console).await
 }
 
-/// Set fields of a document as a trial.
+/// Set fields of a document temporarily. They are reverted unless you confirm them.
 #[derive(Debug, Args)]
 pub struct TryArgs {
-    /// The document
+    /// The path of the document
     #[arg(add = paths())]
     path: String,
     /// The fields to set, as for `set`
@@ -140,7 +142,7 @@ pub struct TryArgs {
     /// A field to remove; may be repeated
     #[arg(long, value_name = "FIELD", add = fields())]
     unset: Vec<String>,
-    /// The values are secrets, as with `set`
+    /// Store the values as encrypted secrets, as with `settings set --secret`
     #[arg(long)]
     secret: bool,
     /// How long the trial lasts unless it is confirmed, at most a day
@@ -166,8 +168,8 @@ pub(super) async fn try_fields(args: TryArgs, client: &Client, console: &mut Con
     };
     let outcome = write_and_print(&request, client, console).await?;
     if outcome.changed {
-        // Print this before checking the wait: a trial that cuts nodes off fails the wait, and the
-        // user must still learn that it will be reverted.
+        // Print this before checking replication. A trial that disconnects nodes fails that check,
+        // and the user must still learn that it will be reverted.
         console.info(format_args!(
             "all nodes revert automatically in {lasts}, unless you run: peerage settings confirm \
              {path}"
@@ -176,10 +178,10 @@ pub(super) async fn try_fields(args: TryArgs, client: &Client, console: &mut Con
     check_wait(&outcome.path, &outcome.wait)
 }
 
-/// Keep the trial changes of a document.
+/// Confirm the changes made to a document with `settings try`, so that they are not reverted.
 #[derive(Debug, Args)]
 pub struct ConfirmArgs {
-    /// The document
+    /// The path of the document
     #[arg(add = paths())]
     path: String,
     #[command(flatten)]
@@ -231,7 +233,8 @@ pub(crate) async fn read_assignments(
 /// Returns the secret fields of a document: those that its section defines as secret, and those
 /// already stored encrypted.
 async fn secret_fields(path: &str, client: &Client) -> BTreeSet<String> {
-    // Errors are ignored: most documents are in no section, and most fields are not secret.
+    // A failed lookup is treated as "no secret fields", because most documents belong to no section
+    // and most fields are not secret.
     let sections = client.call(&ListSections { section: path.to_owned() }).await;
     let sections = sections.unwrap_or_default();
     let types = sections.iter().flat_map(|section| &section.types).flat_map(|one| &one.fields);
@@ -257,16 +260,17 @@ fn warn_of_secret(field: &str, console: &mut Console) {
 /// Remove fields of a document, or the whole document.
 #[derive(Debug, Args)]
 pub struct UnsetArgs {
-    /// The document
+    /// The path of the document
     #[arg(add = paths())]
     path: String,
-    /// The fields; if omitted, the whole document
+    /// The fields to remove; if omitted, the whole document is removed
     #[arg(value_name = "FIELD", add = fields())]
     fields: Vec<String>,
-    /// Also remove the documents that refer to it; otherwise a referenced document is not removed
+    /// Also remove the documents that refer to this document; without this option, a referenced
+    /// document is not removed
     #[arg(long, conflicts_with = "fields")]
     force: bool,
-    /// Only if the document still has this ETag, as shown by `get --json`
+    /// Remove only if the document still has this ETag, as shown by `get --json`
     #[arg(long, value_name = "ETAG")]
     if_match: Option<String>,
     #[command(flatten)]
@@ -297,13 +301,15 @@ pub struct RevertArgs {
     /// Roll back all settings to the time given by --at
     #[arg(long, requires = "at", conflicts_with = "by")]
     all: bool,
-    /// With --all: a duration ago (2h) or a timestamp (2026-01-02T03:04:05Z)
+    /// With --all: the time to roll back to, as a duration ago (2h) or a timestamp
+    /// (2026-01-02T03:04:05Z)
     #[arg(long, value_name = "TIME", requires = "all")]
     at: Option<Since>,
     /// Revert the changes of this node: its name, id or id prefix
     #[arg(long, value_name = "NODE", requires = "since", add = nodes())]
     by: Option<String>,
-    /// With --by: the start, as a duration ago (2h), a timestamp (2026-01-02T03:04:05Z), or ever
+    /// With --by: revert only changes since this time, given as a duration ago (2h), a timestamp
+    /// (2026-01-02T03:04:05Z), or `ever`
     #[arg(long, value_name = "TIME", requires = "by")]
     since: Option<Since>,
     /// With --by or --all: only show what would be reverted
@@ -333,7 +339,7 @@ pub(super) async fn revert(args: RevertArgs, client: &Client, console: &mut Cons
 /// Resolve a conflict.
 #[derive(Debug, Args)]
 pub struct ResolveArgs {
-    /// The document
+    /// The path of the document
     #[arg(add = paths())]
     path: String,
     /// The field, as listed by `conflicts`

@@ -1,4 +1,4 @@
-//! A `hands.toml` of version 0.1 beside `helper.toml`.
+//! Tests of a legacy `hands.toml` allowlist, as version 0.1 used it, beside `helper.toml`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

@@ -50,7 +50,7 @@ impl FromStr for Listen {
 /// Where the agent serves the web UI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WebListen {
-    /// The mesh address, on the next port.
+    /// On the same IP address as the node-to-node listener, with the next higher port.
     BesideMesh,
     /// On this TCP address.
     At(SocketAddr),
@@ -62,8 +62,8 @@ impl WebListen {
     /// The default as written in the configuration.
     pub const DEFAULT: &str = "auto";
 
-    /// Returns the TCP address of the web UI, given the configured (`listen`) and bound (`mesh`)
-    /// addresses of the mesh. If the mesh uses an ephemeral port, so does the web UI.
+    /// Returns the TCP address of the web UI. `listen` is the configured node-to-node address, and
+    /// `mesh` the one actually bound. If the configured port is 0 (ephemeral), the web UI's is too.
     pub fn address(self, listen: Listen, mesh: SocketAddr) -> Option<SocketAddr> {
         match self {
             Self::Off => None,

@@ -136,7 +136,8 @@ pub(super) fn environment(environment: &Environment) -> Result<Vec<Layer>, Confi
             flag if super::FLAGS.contains(&flag) => match text.as_str() {
                 "1" | "true" => Value::from(true),
                 "0" | "false" => Value::from(false),
-                // The parser reports it as a wrong value, like any other.
+                // Any other string is passed on, so that deserialization reports it as an invalid
+                // boolean.
                 other => Value::from(other),
             },
             _ => Value::from(text.as_str()),

@@ -36,7 +36,8 @@ impl RawLink {
     }
 }
 
-/// Returns the links, best first, and the name of their layer. Returns `None` if no layer sets any.
+/// Returns the configured links, most preferred first, and the name of the file, variable or flag
+/// that sets them. Returns `None` if none are configured.
 pub(super) fn read(
     figment: &Figment,
     advertise: &[String],
@@ -51,8 +52,8 @@ pub(super) fn read(
             of_tables,
             tables.into_iter().map(RawLink::into_link).collect::<Result<Vec<_>, _>>(),
         ),
-        // Only the file has tables, so an `advertise` of another source is of a later layer and
-        // wins.
+        // `[[link]]` tables can only come from the file. If `advertise` is set too, it comes from
+        // the environment or a flag, which takes precedence.
         (false, _) => {
             let link = |(index, text): (usize, &String)| {
                 let priority = Priority::from_index(index);

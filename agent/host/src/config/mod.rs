@@ -69,7 +69,7 @@ const KEYS: [&str; 23] = [
     "guests",
 ];
 
-/// Released names of keys, as (alias, key).
+/// Former key names that are still accepted, as (alias, current key).
 pub const KEY_ALIASES: [(&str, &str); 1] = [("hands", "helper")];
 
 /// The boolean keys.
@@ -101,7 +101,7 @@ pub struct Config {
     pub replace: bool,
     /// The `tracing-subscriber` log filter, such as `info` or `peerage=debug`.
     pub log: String,
-    /// The host group that grants refer to as `local:group`.
+    /// The Unix group whose members get the permissions granted to `local:group`.
     pub group: String,
     /// The HTTPS settings of the web UI and API.
     pub web: WebConfig,
@@ -129,7 +129,8 @@ pub struct WebConfig {
     pub listen: WebListen,
     /// The certificate and key files; `None` if the node generates its own.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The origins that browsers see if a proxy changes the host name.
+    /// Additional origins from which browser requests are accepted, for a reverse proxy that
+    /// changes the host name.
     pub trusted_origins: Vec<String>,
     /// The proxies that are trusted to report the client's address.
     pub trusted_proxies: Vec<IpAddr>,
@@ -151,7 +152,7 @@ pub struct MirrorConfig {
 pub enum JoinSource {
     /// The Join Information itself.
     Token(String),
-    /// The file that holds it.
+    /// The path of a file that contains the Join Information.
     File(PathBuf),
 }
 
@@ -170,34 +171,34 @@ impl std::fmt::Debug for JoinSource {
 pub struct Flags {
     /// The configuration file, which must exist if given.
     pub config: Option<PathBuf>,
-    /// As [`Config::data_dir`].
+    /// `--data-dir`; see [`Config::data_dir`].
     pub data_dir: Option<PathBuf>,
-    /// As [`Config::socket`].
+    /// `--socket`; see [`Config::socket`].
     pub socket: Option<PathBuf>,
-    /// As [`Config::listen`].
+    /// `--listen`; see [`Config::listen`].
     pub listen: Option<String>,
-    /// As [`Config::links`], the best first.
+    /// `--advertise`: the addresses to advertise, most preferred first; see [`Config::links`].
     pub advertise: Vec<String>,
-    /// As [`Config::name`].
+    /// `--name`; see [`Config::name`].
     pub name: Option<String>,
-    /// As [`Config::join`].
+    /// `--join`: the Join Information; see [`Config::join`].
     pub join: Option<String>,
-    /// As [`Config::join`].
+    /// `--join-file`: a file with the Join Information; see [`Config::join`].
     pub join_file: Option<PathBuf>,
-    /// As [`Config::replace`]; false counts as not given.
+    /// `--replace`; see [`Config::replace`]. False means that the flag was not given.
     pub replace: bool,
-    /// As [`WebConfig::listen`].
+    /// `--web`; see [`WebConfig::listen`].
     pub web: Option<String>,
 }
 
 /// A configuration value, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigEntry {
-    /// Its key.
+    /// The configuration key.
     pub key: &'static str,
     /// The value as strings, one per list item. Secrets are hidden.
     pub value: Vec<String>,
-    /// The layer that sets the value.
+    /// The source of the value: the default, the file, an environment variable or a flag.
     pub source: String,
 }
 
@@ -233,12 +234,12 @@ pub enum ConfigError {
     Invalid {
         /// The key.
         key: String,
-        /// The layer.
+        /// The file, environment variable or flag that sets the value.
         source_name: String,
         /// What is wrong, and what is expected.
         message: String,
     },
-    /// One layer sets both `advertise` and `[[link]]`.
+    /// The configuration file sets both `advertise` and `[[link]]`.
     #[error(
         "{0} gives both advertise and [[link]]: say it one way, and take the other away; [[link]] \
          can say priorities, advertise is in order"
@@ -255,9 +256,9 @@ pub enum ConfigError {
     /// Both `join` and `join_file` are set.
     #[error("both join (by {join}) and join_file (by {join_file}) are given: take one away")]
     TwoJoins {
-        /// The layer that sets `join`.
+        /// The file, environment variable or flag that sets `join`.
         join: String,
-        /// The layer that sets `join_file`.
+        /// The file, environment variable or flag that sets `join_file`.
         join_file: String,
     },
 }
@@ -394,7 +395,8 @@ impl Config {
         let value = |config: &Self, key: &str| {
             config.entries.iter().find(|shown| shown.key == key).map(|shown| shown.value.clone())
         };
-        // The shown values hide the token, so changed tokens are compared here.
+        // The display entries hide the join token, so the tokens themselves are compared to detect
+        // a change.
         let secret = |key: &str| match (&self.join, &new.join) {
             (Some(JoinSource::Token(old)), Some(JoinSource::Token(new))) => {
                 key == "join" && old != new
@@ -439,7 +441,8 @@ impl Config {
     }
 }
 
-/// Returns the current host name up to its first dot. It may not be a valid node name.
+/// Returns the current host name up to its first dot. The result is not necessarily a valid node
+/// name.
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     short_name(&name).to_owned()
@@ -452,9 +455,9 @@ fn short_name(name: &str) -> &str {
     if is_address { name } else { name.split('.').next().unwrap_or_default() }
 }
 
-/// Returns the socket that a client connects to: from the flag, the environment, the file, or else
-/// [`SOCKET`]. An unreadable file is skipped, since it may be restricted to protect Join
-/// Information.
+/// Returns the socket that a client connects to: from the flag, the environment, the configuration
+/// file, or else [`SOCKET`]. An unreadable file is skipped, because administrators can restrict it
+/// to protect the join token in it.
 pub fn client_socket(flag: Option<PathBuf>, environment: &Environment) -> PathBuf {
     let variable = || environment.get("PEERAGE_SOCKET").filter(|path| !path.is_empty());
     let in_file = || {

@@ -48,13 +48,13 @@ const GUEST_KINDS: [&[u8]; 2] = [b"veth", b"tun"];
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Interface {
     index: u32,
-    /// The bridge or bond that it belongs to.
+    /// The index of the bridge or bond that the interface belongs to.
     master: Option<u32>,
     /// The link kind. `None` for a physical NIC.
     kind: Option<Vec<u8>>,
 }
 
-/// Returns the interface indexes of the guest-only bridges.
+/// Returns the interface indexes of the bridges whose only ports lead to local VMs or containers.
 ///
 /// # Errors
 /// The netlink request failed.
@@ -90,7 +90,8 @@ fn guest_only_bridges(found: &[Interface]) -> BTreeSet<u32> {
     found.iter().filter(is_bridge).filter(inner).map(|bridge| bridge.index).collect()
 }
 
-/// Parses one response into `found`. Returns whether it was the last.
+/// Parses one netlink response and appends its interfaces to `interfaces`. Returns whether it was
+/// the last response.
 fn parse_response(mut answer: &[u8], found: &mut Vec<Interface>) -> io::Result<bool> {
     while let Some((header, _)) = answer.split_first_chunk::<HEADER_LEN>() {
         let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
@@ -119,8 +120,8 @@ fn parse_interface(message: &[u8]) -> Option<Interface> {
     })
 }
 
-/// Returns the payload of the first attribute of type `wanted`. Attributes are encoded as length,
-/// type, payload.
+/// Returns the payload of the first netlink attribute of the given type. Attributes are encoded as
+/// length, type, payload.
 fn attribute(mut row: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let (header, _) = row.split_first_chunk::<4>()?;

@@ -58,7 +58,7 @@ pub struct HostAddress {
     index: u32,
     /// Whether the interface is point-to-point.
     tunnel: bool,
-    /// Whether the interface is a guest-only bridge.
+    /// Whether the interface is a bridge whose only ports lead to local VMs or containers.
     is_guest_bridge: bool,
     /// The address flags from [`IPV6_TABLE`].
     flags: u8,
@@ -66,8 +66,8 @@ pub struct HostAddress {
     is_up: bool,
 }
 
-/// Returns at most [`ADDRESSES_MAX`] addresses that other hosts may reach, best first. Empty if the
-/// host has only loopback.
+/// Returns at most [`ADDRESSES_MAX`] addresses that are likely to be reachable from other hosts,
+/// best first. Empty if the host has only loopback.
 pub fn host_addresses() -> Vec<HostAddress> {
     let marks = parse_ipv6_flags(&fs::read_to_string(IPV6_TABLE).unwrap_or_default());
     filter_and_sort(list_addresses(&marks).unwrap_or_default().into_iter())
@@ -81,7 +81,8 @@ pub fn default_route_addresses() -> Vec<IpAddr> {
         socket.connect(far)?;
         Ok(socket.local_addr()?.ip())
     };
-    // Documentation addresses (RFC 5737, RFC 3849), which only the default route matches.
+    // The destinations are documentation addresses (RFC 5737, RFC 3849), so only the default route
+    // matches them.
     let v4 = own(Ipv4Addr::UNSPECIFIED.into(), (Ipv4Addr::new(203, 0, 113, 1), 9).into());
     let far = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1);
     let v6 = own(Ipv6Addr::UNSPECIFIED.into(), (far, 9).into());
@@ -90,7 +91,8 @@ pub fn default_route_addresses() -> Vec<IpAddr> {
 
 /// Returns the link state of the interfaces that have an externally reachable address.
 pub fn host_network() -> Network {
-    // Ignore address flags: otherwise a NIC without a carrier might have no usable address.
+    // The IPv6 address flags are left out. A NIC without a carrier has only tentative addresses,
+    // and would otherwise be missing from the result.
     let Ok(found) = list_addresses(&BTreeMap::new()) else { return Network::Unknown };
     network(found)
 }
@@ -121,7 +123,8 @@ fn list_addresses(marks: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddress>> 
 
 fn filter_and_sort(found: impl Iterator<Item = HostAddress>) -> Vec<HostAddress> {
     let mut reachable: Vec<_> = found.filter(is_reachable).collect();
-    // A host whose only addresses are on such interfaces may be a guest itself, so it keeps them.
+    // Addresses on container and VM bridges are dropped only if the host has another address.
+    // Otherwise the host is probably a guest itself and needs them.
     if reachable.iter().any(|address| !is_guest_interface(&address.interface)) {
         reachable.retain(|address| !is_guest_interface(&address.interface));
     }

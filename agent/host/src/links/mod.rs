@@ -51,7 +51,7 @@ pub type NetworkStateFn = fn() -> Network;
 pub enum Origin {
     /// Set by the operator at runtime.
     Set,
-    /// The named configuration layer.
+    /// Set in the configuration. Holds the name of the file, environment variable or flag.
     Configured(String),
     /// The host's interfaces.
     Interfaces,
@@ -66,9 +66,11 @@ pub struct OwnLinks {
     pub origin: Origin,
     /// The links, best first. Never empty.
     pub links: Vec<OwnLink>,
-    /// The configuration layer whose links are overridden, if any.
+    /// The file, environment variable or flag whose links are overridden by links set at runtime,
+    /// if any.
     pub overruled: Option<String>,
-    /// End of the trial of these links, in Unix milliseconds. `None` if they are permanent.
+    /// When these links are reverted unless they are confirmed, in Unix milliseconds. `None` if
+    /// they are permanent.
     pub tried_until_ms: Option<u64>,
 }
 
@@ -81,7 +83,7 @@ pub struct OwnLink {
     pub priority: Priority,
     /// An optional name, given by the operator.
     pub name: Option<String>,
-    /// The interface that has the address; none behind NAT, and none for a name.
+    /// The network interface that has the address; `None` for a NAT address or a DNS name.
     pub interface: Option<String>,
 }
 
@@ -95,7 +97,8 @@ impl OwnLinks {
 /// The startup inputs from which the links are determined.
 #[derive(Debug, Clone)]
 pub struct LinkInputs {
-    /// The links of the configuration, in order, with their layer.
+    /// The links from the configuration, in order, with the name of the file, variable or flag that
+    /// sets them.
     pub configured: Option<(Vec<Link>, String)>,
     /// The stored value of [`META_LINKS`].
     pub kept: Option<Vec<u8>>,
@@ -138,7 +141,7 @@ impl LinkSources {
         Self { set, configured, bound: canonical(bound) }
     }
 
-    /// Whether the links follow the host's own addresses.
+    /// Returns whether the links are derived from the host's interface addresses.
     fn follows_host(&self) -> bool {
         self.set.is_none() && self.configured.is_none() && self.bound.ip().is_unspecified()
     }
@@ -159,8 +162,8 @@ impl LinkSources {
         let given = |links: &[Link]| {
             let each =
                 links.iter().map(|l| (l.address.with_port(port), l.priority, l.name.clone()));
-            // An address without a port gets ours, and may then equal another one, which is
-            // dropped.
+            // An address without a port gets the listen port. That can produce duplicates, which
+            // are dropped.
             let mut links: Vec<OwnLink> = Vec::new();
             for next in each.map(link) {
                 if links.iter().all(|earlier| earlier.address != next.address) {
@@ -186,7 +189,8 @@ impl LinkSources {
                 let mut ips: Vec<_> =
                     ips.filter(|ip| self.bound.is_ipv6() || ip.is_ipv4()).collect();
                 if ips.is_empty() {
-                    // No other host can find this node, but the agents on this host can.
+                    // The host has no usable address. Advertise loopback, so that at least agents
+                    // on the same host can connect.
                     ips.push(Ipv4Addr::LOCALHOST.into());
                 }
                 let each = ips.into_iter().enumerate();
@@ -213,7 +217,7 @@ enum LinksTaskCommand {
     Set(Option<Vec<Link>>, oneshot::Sender<Result<(), StoreError>>),
     /// Sets the links for the given duration, then reverts unless they are confirmed.
     Try(Vec<Link>, Duration, oneshot::Sender<Result<(), StoreError>>),
-    /// Makes the links on trial permanent, if there are any.
+    /// Makes unconfirmed links permanent, if there are any.
     Confirm(oneshot::Sender<Result<bool, StoreError>>),
 }
 
@@ -278,7 +282,7 @@ impl LinksHandle {
     }
 
     /// Sets and persists the links. `None` reverts to the configuration or the host's addresses.
-    /// `links` must be validated and sorted ([`peerage_types::links::validate_and_sort`]).
+    /// `links` must already be validated and sorted by priority.
     ///
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
@@ -286,8 +290,8 @@ impl LinksHandle {
         self.send_command(|answer| LinksTaskCommand::Set(links, answer)).await
     }
 
-    /// Like [`set`](Self::set), but reverts to the previous links after `lasts` unless they are
-    /// confirmed.
+    /// Sets the links temporarily. The previous links are restored after `duration` unless the new
+    /// ones are confirmed.
     ///
     /// # Errors
     /// [`LinksError`]; the links are unchanged.
@@ -295,10 +299,10 @@ impl LinksHandle {
         self.send_command(|answer| LinksTaskCommand::Try(links, lasts, answer)).await
     }
 
-    /// Makes the links on trial permanent. Returns `false` if there is no trial.
+    /// Makes temporary links permanent. Returns `false` if no links await confirmation.
     ///
     /// # Errors
-    /// [`LinksError`]; the trial continues.
+    /// [`LinksError`]; the links stay temporary.
     pub async fn confirm(&self) -> Result<bool, LinksError> {
         self.send_command(LinksTaskCommand::Confirm).await
     }
@@ -334,7 +338,8 @@ impl Task {
                 order = orders.recv() => match order {
                     Some(LinksTaskCommand::Set(links, answer)) => {
                         let _ = answer.send(self.set(links).await);
-                        // The host's addresses may have changed while the task did not follow them.
+                        // Re-read the host's addresses now, because they were not tracked while
+                        // explicit links were in effect.
                         due = Some(Instant::now());
                     }
                     Some(LinksTaskCommand::Try(links, lasts, answer)) => {
@@ -409,13 +414,15 @@ impl Task {
         self.publish(links);
     }
 
-    /// Publishes changed host addresses. If the backoff has not expired, returns when to retry.
+    /// Re-reads the host's addresses and publishes them if they changed. If flap damping delays the
+    /// update, returns when to try again.
     fn refresh(&mut self) -> Option<Instant> {
         let host = host_addresses();
         let links = self.sources.resolve(&host);
         let cut_off = links.links.iter().all(|link| link.address.is_loopback());
         if cut_off || links == *self.own.borrow() {
-            // A host without addresses cannot notify any peer, and the old addresses may come back.
+            // Keep the current links if nothing changed or only loopback is left. A host without
+            // addresses cannot notify any peer, and its old addresses can come back.
             return None;
         }
         let now = self.clock.now().mono;
@@ -454,7 +461,7 @@ async fn sleep_until_or_forever(due: Option<Instant>) {
 
 /// Detects address changes through netlink, or by polling if netlink is unavailable.
 enum HostChanges {
-    /// The task has not followed the host's addresses yet.
+    /// Watching has not started yet. It starts on first use.
     NotStarted,
     Netlink(AddressChanges),
     Polling,

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 /// Warns about each advertised name that does not resolve on this host, at startup and whenever the
-/// addresses change. The name is still advertised, since it may resolve on other hosts.
+/// addresses change. The name is still advertised, because other hosts might be able to resolve it.
 pub async fn warn_unresolved_names(names: Resolver, mut addresses: watch::Receiver<Vec<Address>>) {
     let mut known = BTreeSet::new();
     loop {

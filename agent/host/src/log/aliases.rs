@@ -37,7 +37,8 @@ const ALIASES: &[(&str, &str)] = &[
     ("peerage::web", "peerage_web"),
 ];
 
-/// Returns the filter with an equivalent directive added for each one that names a public path.
+/// Returns the log filter extended with a directive for the internal crate path of each public
+/// module path that it names.
 pub(super) fn expand(filter: &str) -> String {
     let directives = filter.split(',').filter_map(|it| Some(it.split_at(it.find(['[', '='])?)));
     let mut public: Vec<_> = directives.filter(|(path, _)| path.starts_with("peerage:")).collect();
@@ -46,7 +47,8 @@ pub(super) fn expand(filter: &str) -> String {
     let mut expanded = filter.to_owned();
     for (path, level) in public {
         for (alias, internal) in ALIASES.iter().chain(RENAMED_MODULES) {
-            // A target matches by prefix, so it may end inside a module's name.
+            // Filter targets match by string prefix, so `peerage::me` must match the alias
+            // `peerage::mesh` too.
             if let Some(below) = path.strip_prefix(alias).or(alias.starts_with(path).then_some(""))
             {
                 expanded += &format!(",{internal}{below}{level}");

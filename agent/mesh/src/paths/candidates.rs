@@ -16,7 +16,7 @@ pub(crate) enum DialCandidate {
     Direct(SocketAddr, Option<HostName>),
     /// A name that has not been resolved yet.
     Named(HostName, u16),
-    /// Through another member.
+    /// A path that is relayed through another member.
     Relay(Arc<RelayPath>),
 }
 
@@ -36,8 +36,8 @@ impl DialCandidate {
         }
     }
 
-    /// Formats the candidate for an operator. `None` for a relay, whose synthetic address is
-    /// meaningless.
+    /// Formats the candidate's address for error messages. Returns `None` for a relay, whose
+    /// address is only an internal placeholder.
     pub(crate) fn label(&self) -> Option<String> {
         match self {
             Self::Direct(address, None) => Some(canonical(*address).to_string()),

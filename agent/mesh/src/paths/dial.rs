@@ -59,25 +59,26 @@ pub enum DialError {
     Unreachable {
         /// Each address or name, with its outcome.
         tried: Vec<(String, String)>,
-        /// How long they were tried.
+        /// The total time spent on the attempts.
         after: Duration,
     },
-    /// A host with a different key responded, and no other address reached the node. If that host
-    /// is this node itself, the error is reported only if there was no other address.
+    /// A host with a different key responded, and no other address reached the node. If the
+    /// responding host was this node itself, this error is used only when the node has no other
+    /// address.
     #[error("{}", WrongKeyDisplay { at, found, is_self: *is_self })]
     WrongKey {
         /// The path that was dialled.
         at: Path,
         /// The node that responded.
         found: NodeId,
-        /// Whether this node reached itself. Many hosts share the same addresses on bridges and
-        /// behind NAT.
+        /// Whether the dial reached this node itself. That can happen because many hosts use the
+        /// same addresses on local bridges and behind NAT.
         is_self: bool,
     },
     /// The node refused the connection at its only address because it is at capacity.
     #[error("it cannot accept more connections right now, try again")]
     Full,
-    /// The node refused this one.
+    /// The remote node refused this node.
     #[error("refused: {0}")]
     Refused(Refusal),
     /// This node refused the node that it reached.
@@ -94,8 +95,8 @@ pub enum DialError {
         /// The error of the last dial.
         last: Arc<DialError>,
     },
-    /// The node has not been reached since this agent started, and too many dials to such nodes
-    /// have failed recently.
+    /// Dials to nodes that were never reached since this agent started are rate-limited, and the
+    /// limit is exhausted.
     #[error("never reached so far, and not tried again for {}", HumanDuration(*.wait))]
     Unmet {
         /// The time until the next attempt is allowed.
@@ -205,7 +206,7 @@ enum CandidateState {
 struct DialRace {
     /// Candidates that have not been started.
     waiting: VecDeque<DialCandidate>,
-    /// How many more names may be looked up.
+    /// The number of DNS lookups that this race is still allowed to make.
     names_left: usize,
     begun: Vec<(DialCandidate, CandidateState)>,
 }
@@ -275,7 +276,8 @@ impl DialRace {
         for (candidate, state) in
             self.begun.into_iter().chain(self.waiting.into_iter().map(as_pending))
         {
-            // Synthetic relay addresses are of no use to an operator.
+            // Relay candidates are left out of the error, because their placeholder addresses mean
+            // nothing to an operator.
             let Some(shown) = candidate.label() else { continue };
             match state {
                 CandidateState::Resolved => {}
@@ -319,8 +321,8 @@ fn describe_pending(candidate: &DialCandidate) -> String {
 }
 
 impl Dialler {
-    /// Returns an authenticated connection over the first address that responds. Attempts start
-    /// [`STAGGER`] apart, or immediately after a failure.
+    /// Dials the addresses in parallel and returns an authenticated connection over the first that
+    /// responds. Attempts start [`STAGGER`] apart, or immediately after a failure.
     pub(crate) async fn race(
         &self,
         peer: NodeId,
@@ -457,7 +459,8 @@ mod tests {
 
     use super::*;
 
-    /// A seed that is at capacity must not be reported to a joiner as unreachable.
+    /// A member that refuses a connection because it is at capacity must not be reported as
+    /// unreachable.
     #[test]
     fn full_node_is_distinguished_from_unreachable() {
         let closed = |error_code| {

@@ -33,8 +33,8 @@ const RELAY_PATHS_MAX: usize = 4096;
 /// congested network.
 const PACKETS_MAX: usize = 512;
 
-/// Synthetic addresses are in 240.0.0.0/8, which is reserved and unroutable (RFC 1112, section 4)
-/// and not allowed for links ([`peerage_types::login_links::is_reserved`]). The port is arbitrary.
+/// First octet of the placeholder addresses that stand for relay paths. 240.0.0.0/8 is reserved and
+/// unroutable (RFC 1112, section 4), so no real node address is in it. The port is arbitrary.
 const PREFIX: u8 = 240;
 const PORT: u16 = 1;
 
@@ -42,7 +42,7 @@ const PORT: u16 = 1;
 pub(crate) struct RelayPath {
     pub(crate) peer: NodeId,
     pub(crate) through: NodeId,
-    /// The synthetic address that QUIC sees.
+    /// The placeholder address under which QUIC sees this path.
     pub(crate) address: SocketAddr,
     /// Notified when the relay reports that it cannot reach the peer.
     pub(crate) refused: Notify,
@@ -81,7 +81,7 @@ pub(crate) struct RelayPaths {
 
 #[derive(Default)]
 struct RelayPathTable {
-    /// Both maps index the same paths, at most [`RELAY_PATHS_MAX`].
+    /// The relay paths by number, at most [`RELAY_PATHS_MAX`]. `by_ends` indexes the same paths.
     by_number: HashMap<u32, Arc<RelayPath>>,
     by_ends: HashMap<(NodeId, NodeId), u32>,
     next: u32,
@@ -158,8 +158,8 @@ impl RelayPathTable {
         self.by_number.get(number).cloned()
     }
 
-    /// Evicts the least recently used path if it has been idle too long to have a connection.
-    /// Returns whether there is space.
+    /// Evicts the least recently used path, provided that it has been idle for longer than a
+    /// connection survives. Returns whether there is space for a new path.
     fn evict_idle(&mut self) -> bool {
         let oldest = self.by_number.iter().min_by_key(|(_, relay_path)| relay_path.idle_since());
         let Some((number, relay_path)) = oldest else { return true };
@@ -193,8 +193,8 @@ fn path_number(address: SocketAddr) -> Option<u32> {
     }
 }
 
-/// A socket wrapper that diverts synthetic addresses to relays. QUIC calls it with locks held, so
-/// it only enqueues packets.
+/// A socket wrapper that sends packets for relay placeholder addresses through the relay. It only
+/// enqueues them, because QUIC calls it with locks held.
 pub(crate) struct RelaySocket {
     socket: Arc<dyn AsyncUdpSocket>,
     pub(crate) relays: Arc<RelayPaths>,

@@ -1,5 +1,5 @@
-//! ACK tracking for one connection: the sends, the ACKs, and whether the connection is suspect.
-//! `ack_timeout` monitors this state and decides when it becomes suspect.
+//! ACK tracking for one connection: counts of sends and ACKs, and whether the connection is
+//! suspected to be broken. The `ack_timeout` module watches this state and raises the suspicion.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 /// Interval for polling a suspect connection for new ACKs.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Number of polls that must see a new ACK before a suspect connection counts as recovered.
+/// Number of polls that must see a new ACK before a connection that timed out counts as recovered.
 const ACKS_TO_RECOVER: u32 = 2;
 
 /// The ACK state of one connection.
@@ -25,7 +25,7 @@ pub(crate) struct AckState {
     suspect: AtomicBool,
     /// Whether the peer is presumed dead. If so, an ACK timeout closes the connection.
     abandoned: AtomicBool,
-    /// The ACK count when the connection became suspect.
+    /// The number of ACKs that had been received when the ACK timeout occurred.
     acks_at_suspicion: AtomicU64,
 }
 
@@ -51,12 +51,13 @@ impl AckState {
         self.sends.load(Ordering::Acquire)
     }
 
-    /// Claims the monitor role. Returns `false` if another task has it.
+    /// Registers the caller as the connection's only ACK monitor task. Returns `false` if another
+    /// task is registered.
     pub(crate) fn try_start_monitor(&self) -> bool {
         !self.monitored.swap(true, Ordering::AcqRel)
     }
 
-    /// Releases the monitor role.
+    /// Records that the connection's ACK monitor task has stopped.
     pub(crate) fn stop_monitor(&self) {
         self.monitored.swap(false, Ordering::AcqRel);
     }
@@ -74,13 +75,13 @@ impl AckState {
         Counts { handed_over, questions, answers: stats.frame_rx.acks }
     }
 
-    /// Returns the number of ACKs received. Other packets from the peer prove nothing about the
-    /// outbound direction.
+    /// Returns the number of ACKs received. Only ACKs are counted, because other packets from the
+    /// peer do not prove that our packets arrive.
     pub(crate) fn ack_count(&self) -> u64 {
         self.counts().answers
     }
 
-    /// Whether an ACK timeout has occurred with no ACK since.
+    /// Returns whether an ACK timed out on this connection and none has arrived since.
     pub(crate) fn is_suspect(&self) -> bool {
         self.suspect.load(Ordering::Acquire)
             && self.ack_count() == self.acks_at_suspicion.load(Ordering::Acquire)
@@ -102,8 +103,8 @@ impl AckState {
         self.abandoned.load(Ordering::Acquire)
     }
 
-    /// Waits until ACKs resume (`true`) or the connection closes (`false`). One ACK is not enough:
-    /// a peer that receives nothing retransmits, which can look like an ACK.
+    /// Waits until ACKs resume (`true`) or the connection closes (`false`). Several ACKs are
+    /// required, because a peer that receives nothing can still retransmit an old one.
     pub(crate) async fn wait_for_recovery(&self) -> bool {
         let (mut answers, mut times) = (self.ack_count(), 0);
         while self.connection.close_reason().is_none() {

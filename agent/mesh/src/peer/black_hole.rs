@@ -1,7 +1,8 @@
-//! MTU black-hole state of a connection, and the fallback for sending small data.
+//! MTU black-hole state of a connection: the path delivers small packets but drops large ones.
 //!
-//! While large data is held back, messages are sent one at a time, each on its own stream, so that
-//! QUIC cannot coalesce several retransmissions into one large packet. `stall` does the detection.
+//! During a black hole, large data is not sent. Small messages are sent one at a time, each on its
+//! own stream, so that QUIC cannot coalesce several retransmissions into one large packet. The
+//! `stall` module does the detection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,11 +19,11 @@ use crate::wire::frames::kind_byte;
 /// Maximum size of a message that does not fill a packet.
 pub(crate) const SMALL_BYTES_MAX: usize = 1000;
 
-/// Maximum size of a message or frame that is still sent while large data is held back. Two of them
-/// together do not fill a packet.
+/// Maximum size of a message or frame that is still sent during an MTU black hole, in bytes. Two of
+/// them together do not fill a packet.
 pub(crate) const FALLBACK_BYTES_MAX: usize = 500;
 
-/// Maximum bytes of small frames queued while large data is held back.
+/// Maximum total size of the small frames that are queued during an MTU black hole, in bytes.
 pub(crate) const FALLBACK_QUEUE_BYTES_MAX: usize = 64 * 1024;
 
 /// The MTU black-hole state of one connection.
@@ -30,18 +31,18 @@ pub(crate) const FALLBACK_QUEUE_BYTES_MAX: usize = 64 * 1024;
 pub(crate) struct BlackHoleState {
     /// Whether a monitor task is running.
     monitored: AtomicBool,
-    /// Whether large data is held back.
+    /// Whether sending large data is paused because the path drops large packets.
     held: watch::Sender<bool>,
-    /// When the black hole began. Set only once it has been reported.
+    /// When the black hole began. `None` until it has lasted long enough to be reported.
     reported_since: watch::Sender<Option<Instant>>,
-    /// Serializes sends while large data is held back.
+    /// A lock that allows only one send at a time during a black hole.
     turn: Arc<Mutex<()>>,
-    /// Timeout for such a send, in milliseconds.
+    /// Timeout for sending a small payload during a black hole, in milliseconds.
     send_timeout_ms: AtomicU64,
 }
 
 impl BlackHoleState {
-    /// Whether large data is held back.
+    /// Returns whether sending large data is paused because the path drops large packets.
     pub(crate) fn is_held(&self) -> bool {
         *self.held.borrow()
     }
@@ -51,37 +52,38 @@ impl BlackHoleState {
         *self.reported_since.borrow()
     }
 
-    /// Returns once large data is held back.
+    /// Waits until sending large data is paused by a black hole.
     pub(crate) async fn wait_held(&self) {
         self.wait_for(true).await;
     }
 
-    /// Returns once large data is not held back.
+    /// Waits until sending large data is allowed again.
     pub(crate) async fn wait_released(&self) {
         self.wait_for(false).await;
     }
 
-    /// Takes the lock for a small send, if it is free.
+    /// Tries to take the lock that allows one send at a time during a black hole.
     pub(crate) fn try_lock_send(&self) -> Option<OwnedMutexGuard<()>> {
         self.turn.clone().try_lock_owned().ok()
     }
 
-    /// Waits for the lock for a small send.
+    /// Waits for the lock that allows one send at a time during a black hole.
     pub(crate) async fn lock_send(&self) -> OwnedMutexGuard<()> {
         self.turn.clone().lock_owned().await
     }
 
-    /// Claims the monitor role. Returns `false` if another task has it.
+    /// Registers the caller as the connection's only black-hole monitor task. Returns `false` if
+    /// another task is registered.
     pub(crate) fn try_start_monitor(&self) -> bool {
         !self.monitored.swap(true, Ordering::AcqRel)
     }
 
-    /// Releases the monitor role.
+    /// Records that the connection's black-hole monitor task has stopped.
     pub(crate) fn stop_monitor(&self) {
         self.monitored.store(false, Ordering::Release);
     }
 
-    /// Holds back large data from now on.
+    /// Pauses the sending of large data.
     pub(crate) fn hold(&self) {
         self.held.send_replace(true);
     }
@@ -91,13 +93,13 @@ impl BlackHoleState {
         self.reported_since.send_replace(Some(since));
     }
 
-    /// Stops holding back large data.
+    /// Resumes the sending of large data.
     pub(crate) fn release(&self) {
         self.reported_since.send_replace(None);
         self.held.send_replace(false);
     }
 
-    /// Sets the timeout for small sends while large data is held back.
+    /// Sets the timeout for sending a small payload during a black hole.
     pub(crate) fn set_send_timeout(&self, send_timeout: Duration) {
         let ms = u64::try_from(send_timeout.as_millis()).unwrap_or(u64::MAX);
         self.send_timeout_ms.store(ms, Ordering::Relaxed);
@@ -115,7 +117,7 @@ pub(crate) fn cancel_stream(stream: &mut SendStream) {
     let _ = stream.reset(StreamCode::TooSlow.number().into());
 }
 
-/// Sends a small payload on its own stream while large data is held back, and resets the stream on
+/// Sends a small payload on its own stream during an MTU black hole, and resets the stream on
 /// timeout. The caller must hold the send lock. Returns whether the payload was acknowledged.
 pub(crate) async fn send_small(
     connection: &Connection,
@@ -139,8 +141,8 @@ pub(crate) async fn send_small(
     arrived
 }
 
-/// Waits until the stream's data is acknowledged. Resets the stream if large data is held back
-/// first.
+/// Waits until the stream's data is acknowledged. Resets the stream if an MTU black hole is
+/// detected first.
 pub(crate) async fn wait_acked_or_cancel(mut stream: SendStream, black_hole: &BlackHoleState) {
     tokio::select! {
         _ = stream.stopped() => {}

@@ -16,12 +16,13 @@ pub struct PerPeerLimits {
 }
 
 impl PerPeerLimits {
-    /// Creates limits of `each` permits per peer.
+    /// Creates limits with the given number of permits per peer.
     pub fn new(each: usize) -> Self {
         Self { each, peers: Mutex::default() }
     }
 
-    /// Returns a peer's semaphore. It is reused as long as it or any of its permits is held.
+    /// Returns a peer's semaphore. Calls return the same semaphore as long as a reference to it or
+    /// one of its permits is alive.
     pub fn for_peer(&self, peer: NodeId) -> Arc<Semaphore> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(semaphore) = peers.get(&peer).and_then(Weak::upgrade) {

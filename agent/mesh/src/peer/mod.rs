@@ -1,8 +1,8 @@
-//! One connection to a member that has completed the hello, and its send side.
+//! One authenticated connection to a member, and its send side.
 //!
-//! `outbox` queues push frames, and `black_hole` holds back large data while it does not get
-//! through. `ack_state` tracks the peer's ACKs. `router` dispatches incoming data, and `limits`
-//! enforces per-peer concurrency limits. `stats` defines the mesh's events and counters.
+//! `outbox` queues push frames. `black_hole` pauses large data while the path drops large packets.
+//! `ack_state` tracks the peer's ACKs. `router` dispatches incoming data, and `limits` enforces
+//! per-peer concurrency limits. `stats` defines the mesh's events and counters.
 
 pub(super) mod ack_state;
 pub(super) mod black_hole;
@@ -47,16 +47,16 @@ pub(super) struct Peer {
     pub(super) id: NodeId,
     pub(super) connection: Connection,
     pub(super) hello: Arc<Hello>,
-    /// Whether this node dialled.
+    /// Whether this node opened the connection.
     pub(super) dialled: bool,
     pub(super) since: Instant,
     /// The connection's id, which only its two ends can derive.
     pub(super) name: u64,
-    /// The id of the connection that the dialler is replacing with this one.
+    /// The id of the older connection that this one replaces, if any.
     pub(super) supersedes: Option<u64>,
     /// ACK tracking for this connection.
     pub(super) ack_state: AckState,
-    /// Whether large data gets through to the peer.
+    /// MTU black-hole state: whether large packets reach the peer.
     pub(super) black_hole: Arc<BlackHoleState>,
     clock_ahead_ms: Option<i64>,
     counters: Arc<Counters>,
@@ -110,7 +110,8 @@ impl Peer {
         }
     }
 
-    /// Returns the attributes that decide between duplicate connections. `own` is this node's id.
+    /// Returns the attributes that decide which of two connections to the same peer is kept. `own`
+    /// is this node's id.
     pub(super) fn precedence_info(&self, own: NodeId) -> ConnectionRank {
         ConnectionRank {
             boot: self.hello.boot,
@@ -132,8 +133,8 @@ impl Peer {
         }
     }
 
-    /// Sends a small payload on its own stream while large data is held back. Returns `false` if it
-    /// is too large or another send is in flight.
+    /// Sends a small payload on its own stream during an MTU black hole. Returns `false` if it is
+    /// too large or another send is in flight.
     fn try_send_small(&self, kind: StreamKind, bytes: Bytes) -> bool {
         if bytes.len() > FALLBACK_BYTES_MAX {
             return false;
@@ -149,8 +150,8 @@ impl Peer {
         true
     }
 
-    /// Sends a message on its own stream, or drops it if too many are in flight. While large data
-    /// is held back, only one small message is sent at a time and all others are dropped.
+    /// Sends a message on its own stream, or drops it if too many are in flight. During an MTU
+    /// black hole, only one small message is sent at a time and all others are dropped.
     pub(super) fn send_message(&self, kind: StreamKind, bytes: Bytes) {
         if self.black_hole.is_held() {
             let is_sent = self.try_send_small(kind, bytes);
@@ -169,7 +170,7 @@ impl Peer {
             let sent: Result<(), OpenError> = async {
                 let mut stream = connection.open_uni().await?;
                 stream.write_all_chunks(&mut [kind_byte(kind), bytes]).await?;
-                // The stream is ours and open, so this only marks its end.
+                // `finish` fails only on a closed stream, and this one was just opened.
                 let _ = stream.finish();
                 if !is_large {
                     permit.take();
@@ -219,14 +220,14 @@ impl Peer {
         self.relays.path(self.connection.remote_address())
     }
 
-    /// Whether relay packets may be sent to this peer: it supports relaying, is connected directly,
-    /// is responsive and has no MTU black hole.
+    /// Returns whether this peer can be used for relaying: it supports relaying, is connected
+    /// directly, is responsive and has no MTU black hole.
     pub(super) fn can_relay(&self) -> bool {
         let is_sound = !self.is_suspect() && !self.black_hole.is_held();
         self.hello.carries && self.path().is_direct() && is_sound
     }
 
-    /// Whether an ACK timeout has occurred with no ACK since.
+    /// Returns whether an ACK timed out on this connection and none has arrived since.
     pub(super) fn is_suspect(&self) -> bool {
         self.ack_state.is_suspect()
     }
@@ -236,8 +237,8 @@ impl Peer {
         self.outbox.bytes()
     }
 
-    /// Queues a frame for the push stream. Returns `false` if it was dropped. While large data is
-    /// held back, only small frames are queued, up to a low limit. A full outbox also closes the
+    /// Queues a frame for the push stream. Returns `false` if it was dropped. During an MTU black
+    /// hole, only small frames are queued, up to a low limit. A full outbox also closes the
     /// connection.
     pub(super) fn push(&self, frame: Bytes) -> bool {
         if self.black_hole.is_held() && !self.outbox.can_queue_small(&frame) {
@@ -280,7 +281,7 @@ impl Peer {
     /// Closes the connection with a code and a message truncated by [`truncate_message`]. Unsent data is lost.
     pub(super) fn close(&self, code: CloseCode, message: &str) {
         let message = truncate_message(message);
-        // Keep the first reason.
+        // If the connection was closed before, `set` fails and the first close reason is kept.
         let _ = self.closed_with.set((code, message.to_owned()));
         self.connection.close(VarInt::from_u32(code.number()), message.as_bytes());
     }

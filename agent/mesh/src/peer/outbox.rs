@@ -15,14 +15,14 @@ use super::black_hole::{
 use super::stats::Counters;
 use crate::wire::frames::{OpenError, PREFIX_BYTES, kind_byte, put_frame};
 
-/// Maximum bytes in one peer's outbox. A peer that falls further behind is better served by
-/// anti-entropy, so its connection is closed.
+/// Maximum size of one peer's outbox, in bytes. If a peer falls further behind, its connection is
+/// closed, and it catches up through anti-entropy instead.
 pub const OUTBOX_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Maximum bytes per write.
 const BATCH_BYTES: usize = 256 * 1024;
 
-/// The push stream goes before messages and sessions, whose priority is 0.
+/// QUIC priority of the push stream. It is higher than that of messages and sessions, which is 0.
 const PUSH_PRIORITY: i32 = 1;
 
 /// Frames that wait for the push stream.
@@ -67,15 +67,15 @@ impl Outbox {
         }
     }
 
-    /// Whether the frame may be queued while large data is held back: it is small and within the
-    /// queue limit.
+    /// Returns whether the frame can be queued during an MTU black hole: it must be small and fit
+    /// within the queue limit.
     pub(crate) fn can_queue_small(&self, frame: &Bytes) -> bool {
         let size = PREFIX_BYTES + frame.len();
         size <= FALLBACK_BYTES_MAX && self.bytes() + size <= FALLBACK_QUEUE_BYTES_MAX
     }
 
-    /// Moves queued frames into `buffer`: at least one, and more up to `most` bytes. Returns their
-    /// number.
+    /// Moves queued frames into `buffer`: at least one, and more up to `max_bytes`. Returns the
+    /// number of frames moved.
     fn take_batch(&self, buffer: &mut BytesMut, most: usize) -> u64 {
         let mut queue = self.lock();
         let mut count = 0;
@@ -94,7 +94,8 @@ impl Outbox {
         self.lock().frames.is_empty()
     }
 
-    /// Waits until there may be more frames. Fails if the connection closes.
+    /// Waits until the writer task is notified of new frames; spurious wakeups are possible. Fails
+    /// if the connection closes.
     async fn wait_for_frames(&self, connection: &Connection) -> Result<(), ConnectionError> {
         tokio::select! {
             () = self.more.notified() => Ok(()),
@@ -111,8 +112,8 @@ impl Outbox {
         self.lock().bytes -= count;
     }
 
-    /// Discards the current write and all queued frames, except for the small ones that are allowed
-    /// while large data is held back. Returns the number of queued frames discarded.
+    /// Discards the current write and all queued frames, except those small enough to be sent
+    /// during an MTU black hole. Returns the number of queued frames discarded.
     fn keep_small(&self) -> u64 {
         let mut queue = self.lock();
         let (before, mut kept) = (queue.frames.len(), 0);
@@ -136,7 +137,7 @@ impl Outbox {
     }
 }
 
-/// Writes the frames of the outbox to a push stream, until that fails.
+/// Writes the outbox's frames to a push stream until a write fails.
 async fn write(
     connection: &Connection,
     outbox: &Outbox,
@@ -157,9 +158,8 @@ async fn write(
     }
 }
 
-/// While large data is held back, sends small frames, a few at a time on a stream of their own. The
-/// frames stay in order, since one such stream ends before the next begins. Frames that do not
-/// arrive are dropped.
+/// Sends small frames for as long as an MTU black hole lasts, a few per stream. The frames stay in
+/// order, since each stream ends before the next begins. Frames that do not arrive are dropped.
 async fn write_small(
     connection: &Connection,
     outbox: &Outbox,
@@ -190,9 +190,9 @@ async fn write_small(
     Ok(())
 }
 
-/// Writes the outbox to the push stream until the connection ends. When large data is held back,
-/// the stream is reset, and what has not arrived on it is lost. Small frames then leave on streams
-/// of their own, until large data gets through again and another push stream begins.
+/// Writes the outbox to the push stream until the connection ends. When an MTU black hole is
+/// detected, the stream is reset and its undelivered frames are lost. Small frames are then sent on
+/// separate streams, until the black hole ends and a new push stream is opened.
 pub(crate) async fn write_frames(
     connection: Connection,
     outbox: Arc<Outbox>,
@@ -218,7 +218,8 @@ pub(crate) async fn write_frames(
     let lost = outbox.lock().frames.drain(..).count();
     counters.frames_dropped.add(lost as u64);
     if let Err(OpenError::Stream(WriteError::Stopped(code))) = written {
-        // The peer does not read push frames, so they would pile up unnoticed.
+        // The peer stopped the push stream. Close the connection, or frames would pile up
+        // unnoticed.
         let message = format!("the push stream was stopped with code {code}");
         connection.close(CloseCode::Protocol.number().into(), message.as_bytes());
     }

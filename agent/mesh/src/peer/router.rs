@@ -23,7 +23,7 @@ use super::stats::Counters;
 use crate::preauth::PendingJoin;
 use crate::wire::frames::{FrameError, read_frame};
 
-/// How long a message may take from its first byte to its last.
+/// Timeout for receiving a whole message, from its first byte to its last.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of permits for unprocessed push frames per peer, across all its connections. A frame
@@ -35,7 +35,7 @@ const BYTES_PER_PERMIT: usize = 128 * 1024;
 /// A datagram from a peer. Datagrams may be lost, duplicated or reordered.
 #[derive(Debug)]
 pub struct Datagram {
-    /// Who sent it.
+    /// The node that sent the datagram.
     pub from: NodeId,
     /// The payload.
     pub bytes: Bytes,
@@ -44,16 +44,16 @@ pub struct Datagram {
 /// A complete message from a peer.
 #[derive(Debug)]
 pub struct Message {
-    /// Who sent it.
+    /// The node that sent the message.
     pub from: NodeId,
-    /// The payload, within the size limit of its kind.
+    /// The payload, at most [`StreamKind::frame_bytes_max`] bytes.
     pub bytes: Bytes,
 }
 
-/// A session that a peer opened.
+/// A bidirectional stream that a peer opened.
 #[derive(Debug)]
 pub struct Session {
-    /// Who opened it.
+    /// The node that opened the session.
     pub from: NodeId,
     /// The stream to the peer.
     pub send: SendStream,
@@ -72,16 +72,18 @@ impl Session {
 /// resetting a stream, the peer opens a new one.
 #[derive(Debug)]
 pub struct Frame {
-    /// Who sent it.
+    /// The node that sent the frame.
     pub from: NodeId,
-    /// The payload, within the size limit of its kind.
+    /// The payload, at most [`StreamKind::frame_bytes_max`] bytes.
     pub bytes: Bytes,
-    /// Permits from the peer's limit. Hold them until the frame has been processed.
+    /// Permits that limit how many of the sender's frames are unprocessed. Hold them until this
+    /// frame has been processed.
     pub place: OwnedSemaphorePermit,
 }
 
-/// An inbound join-protocol connection, from a joiner or from a seed that dials back. The receiver
-/// must close it. It has no access to member streams.
+/// An inbound connection that uses the join protocol. It comes from a node that wants to join, or
+/// from a member that checks whether it can reach this joining node. The receiver must close it. It
+/// has no access to member streams.
 #[derive(Debug)]
 pub struct IncomingJoin {
     /// The established connection. The mesh closes it after a time limit.
@@ -90,7 +92,7 @@ pub struct IncomingJoin {
     pub peer: NodeId,
     /// The remote address.
     pub remote: SocketAddr,
-    /// The connection's pre-authentication slot.
+    /// The connection's slot in the limit on unauthenticated connections.
     pub at_door: PendingJoin,
 }
 
@@ -140,8 +142,8 @@ impl Router {
         receiver
     }
 
-    /// Registers a queue of size `capacity` for the push frames of all peers, which take turns. One
-    /// more frame per peer may wait outside the queue.
+    /// Registers a queue of size `capacity` for the push frames of all peers, which are served in
+    /// turn. In addition, each peer can have one frame waiting for space in the queue.
     pub fn frames(&mut self, capacity: usize) -> mpsc::Receiver<Frame> {
         let (sender, receiver) = mpsc::channel(capacity);
         self.frames.insert(StreamKind::Push, sender);
@@ -310,8 +312,8 @@ impl InboundDispatcher {
             return refuse(send, recv, StreamCode::UnknownKind);
         };
         self.counters.sessions_in.add(1);
-        // Reserve queue capacity first: dropping a receive stream would stop it without our error
-        // code.
+        // Queue capacity is reserved before the session is built. A failed send would drop the
+        // streams, and the peer would not get our `Busy` error code.
         match queue.try_reserve() {
             Ok(reservation) => reservation.send(Session { from: self.from, send, recv }),
             Err(_) => {

@@ -15,14 +15,14 @@ use crate::paths::dial::DialError;
 /// A change in a peer's connection. Events for one peer arrive in order.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// A first connection, or the first since the peer restarted.
+    /// The peer connected for the first time, or for the first time since it restarted.
     Connected {
         /// The peer.
         peer: NodeId,
         /// The peer's hello.
         hello: Arc<Hello>,
     },
-    /// A new connection replaced another one to the same boot of the peer.
+    /// A new connection replaced the previous one, without a restart of the peer's agent.
     Moved {
         /// The peer.
         peer: NodeId,
@@ -30,18 +30,18 @@ pub enum Event {
         from: Path,
         /// The new path.
         to: Path,
-        /// Whether the previous path was unresponsive or an MTU black hole, so that recently sent
-        /// data may be lost.
+        /// Whether recently sent data might be lost, because the previous path was unresponsive or
+        /// dropped large packets.
         lossy: bool,
     },
-    /// The peer responds, but large packets do not reach it (MTU black hole). Large data is held
-    /// back until a large probe gets through.
+    /// The peer responds, but large packets do not reach it (MTU black hole). No large data is sent
+    /// until a large probe gets through.
     Stalled {
         /// The peer.
         peer: NodeId,
     },
-    /// Large data gets through again. Frames that were pushed meanwhile, and shortly before, may be
-    /// lost. If large data was held back for a moment only, no [`Event::Stalled`] came before.
+    /// An MTU black hole has ended. Frames pushed during it, or shortly before, might be lost. If
+    /// the black hole was brief, there was no preceding [`Event::Stalled`].
     Released {
         /// The peer.
         peer: NodeId,
@@ -53,8 +53,8 @@ pub enum Event {
         /// Why the connection ended.
         reason: DisconnectReason,
     },
-    /// The host of a connected or dialled node sent ICMP port unreachable. The message may be
-    /// forged, or the agent may just be restarting.
+    /// The host of a connected or dialled node sent ICMP port unreachable. This is only a hint: the
+    /// message could be forged, or the agent could just be restarting.
     Refused {
         /// The affected node.
         peer: NodeId,
@@ -67,7 +67,7 @@ pub enum Event {
         peer: NodeId,
         /// The addresses that were tried.
         addresses: Vec<Address>,
-        /// Why it failed.
+        /// Why the dial failed.
         error: DialError,
     },
 }
@@ -75,7 +75,7 @@ pub enum Event {
 /// Why a connection ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DisconnectReason {
-    /// The peer closed it.
+    /// The peer closed the connection.
     #[error("closed by the peer: {code} {message:?}")]
     ByPeer {
         /// The peer's code.
@@ -83,12 +83,12 @@ pub enum DisconnectReason {
         /// The peer's message.
         message: String,
     },
-    /// This node closed it.
+    /// This node closed the connection.
     #[error("closed here: {code} {message:?}")]
     Here {
-        /// The code.
+        /// The close code that this node sent.
         code: CloseCode,
-        /// The message.
+        /// The close message that this node sent.
         message: String,
     },
     /// No packet arrived within [`crate::IDLE_TIMEOUT`].
@@ -109,7 +109,8 @@ pub struct PeerStatus {
     pub peer: NodeId,
     /// The current path.
     pub path: Path,
-    /// The source address of the peer's packets. Synthetic for a relay path.
+    /// The source address of the peer's packets. For a relayed path this is an internal placeholder
+    /// address.
     pub remote: SocketAddr,
     /// Whether the path is unresponsive, in which case other paths are being tried.
     pub doubted: bool,
@@ -120,14 +121,15 @@ pub struct PeerStatus {
     pub rtt: Duration,
     /// The age of the connection.
     pub age: Duration,
-    /// The boot number from the peer's hello.
+    /// The number that identifies the current run of the peer's agent. It increases with each
+    /// restart.
     pub boot: u64,
     /// The peer's hello.
     pub hello: Arc<Hello>,
-    /// How far the peer's wall clock was ahead of ours at connection time. `None` if the hellos
-    /// were too delayed to compare clocks.
+    /// How far the peer's wall clock was ahead of ours at connection time, in milliseconds. `None`
+    /// if the handshake was too slow for a useful comparison.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether this node dialled.
+    /// Whether this node opened the connection.
     pub dialled: bool,
     /// The number of QUIC stream and datagram frames, in both directions.
     pub carried: u64,
@@ -185,15 +187,15 @@ counters! {
     bytes_in,
     /// Bytes of UDP payload sent on connections with members.
     bytes_out,
-    /// Connections with members that passed the hello.
+    /// Connections with members that completed the hello exchange.
     connections,
-    /// Connections of members that another one superseded.
+    /// Connections that were superseded by another connection to the same member.
     duplicates,
     /// Inbound handshakes.
     handshakes_in,
     /// Inbound handshakes rejected by a concurrency or rate limit.
     handshakes_shed,
-    /// Peers that were refused at the hello by this node.
+    /// Peers that this node refused during the hello exchange.
     refused,
     /// Dials that this node began, including dials to find a better path.
     dials,
@@ -201,7 +203,7 @@ counters! {
     dials_failed,
     /// ACK timeouts that caused other paths to be tried.
     doubts,
-    /// MTU black holes that caused large data to be held back.
+    /// MTU black holes that paused the sending of large data.
     stalls,
     /// Packets relayed for other nodes.
     carried,
@@ -224,8 +226,8 @@ counters! {
     frames_in,
     /// Frames queued to be sent.
     frames_out,
-    /// Frames dropped here: the connection ended, large data was held back, or the peer was slow or
-    /// out of reach.
+    /// Frames dropped locally because the connection ended, the path dropped large packets, or the
+    /// peer was slow or unreachable.
     frames_dropped,
     /// Connections closed because the peer's outbox overflowed.
     overruns,

@@ -44,7 +44,8 @@ pub(crate) async fn accept(pool: Arc<Pool>, accepting: AcceptConfig) {
             continue;
         }
         let has_capacity = endpoint.open_connections() < CONNECTIONS_MAX;
-        // Only members can send packets through a relay.
+        // A relayed connection counts as coming from a member, because only members can send
+        // packets through a relay.
         let is_relayed = pool.relays.by_address(incoming.remote_address()).is_some();
         let is_members = || is_relayed || pool.gate.is_member_address(address);
         match limiter.enter(address, is_members).filter(|_| has_capacity) {
@@ -122,7 +123,8 @@ async fn accept_member(
         open.mark_authenticated();
     }
     match welcomed {
-        // The caller only wanted our hello and will close the connection.
+        // The remote node connected only to read our hello, and is expected to close the
+        // connection.
         Ok(greeted) if greeted.hello.only_looks => {
             if timeout(HELLO_TIMEOUT, connection.closed()).await.is_err() {
                 connection.close(CloseCode::TooSlow.number().into(), b"looked for long enough");

@@ -1,5 +1,5 @@
-//! Monitors a connection for ACKs from each send until it is acknowledged, so an idle connection
-//! costs nothing. The policy is [`AckCheck`].
+//! Detects unresponsive connections by waiting for an ACK after each send. An idle connection is
+//! not monitored and costs nothing. The policy is [`AckCheck`].
 
 use std::sync::Arc;
 
@@ -29,15 +29,16 @@ async fn monitor_acks(pool: Arc<Pool>, peer: Arc<Peer>) {
             None => return,
         };
         watch.stop_monitor();
-        // A send just before the monitor role was released has no monitor yet, so continue.
+        // A send that happened just before `stop_monitor` did not start a new monitor task. In that
+        // case this task must keep running.
         if watch.send_count() == seen || !watch.try_start_monitor() {
             return;
         }
     }
 }
 
-/// Waits until all sent data is acknowledged, or QUIC has sent no ack-eliciting frame for a while.
-/// Returns the send count at that point, or `None` if the connection became suspect or closed.
+/// Waits until all sent data is acknowledged, or QUIC has had nothing to acknowledge for a while.
+/// Returns the send count at that point, or `None` if an ACK timed out or the connection closed.
 async fn wait_until_acked(pool: &Arc<Pool>, peer: &Arc<Peer>) -> Option<u64> {
     let watch = &peer.ack_state;
     let mut look = AckCheck::new(watch.counts(), pool.now());

@@ -42,8 +42,8 @@ pub(crate) async fn follow_refusals(
 }
 
 impl Pool {
-    /// Sends an event for each node that is reached, or is being dialled, at an address that
-    /// refused.
+    /// Emits [`Event::Refused`] for each node that is connected or being dialled at `address`,
+    /// which returned ICMP port unreachable.
     fn on_refused(&self, address: SocketAddr) {
         let (peers, dialled): (Vec<Arc<Peer>>, Vec<NodeId>) = {
             let table = self.read();
@@ -56,7 +56,7 @@ impl Pool {
         });
         for peer in peers.map(|peer| peer.id).chain(dialled) {
             tracing::debug!(peer = %peer.short(), %address, "its port refused");
-            // There may be no subscribers.
+            // Sending fails only if there are no subscribers, which is fine.
             let _ = self.events.send(Event::Refused { peer, address });
         }
     }

@@ -52,7 +52,7 @@ pub(super) const UPGRADES_MAX: usize = 8;
 /// Expected upper bound for a handshake between hosts that are slow but alive.
 const HANDSHAKE_USUAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of relays tried at once for a node.
+/// Maximum number of relays that are tried concurrently to reach one node.
 const RELAYS_TRIED_MAX: usize = 3;
 
 /// Delay before relays are tried, if no other member is known to reach the node.
@@ -76,12 +76,12 @@ pub(super) struct Pool {
     /// The origin of the monotonic time that is passed to the sans-IO core.
     start: Instant,
     ack_timeout: Mutex<AdaptiveTimeout>,
-    /// The factor by which this host is running slow, at least 1.
+    /// This host's overload factor, by which timeouts are stretched; 1 if it is not overloaded.
     pub(super) lateness: AtomicU32,
     dials: Semaphore,
     pub(super) failovers: Semaphore,
     pub(super) upgrades: Semaphore,
-    /// Wakes the dials that are waiting for a reason to try relays.
+    /// Wakes pending dials so that they re-check whether they should try relays now.
     pub(super) relays_due: Notify,
     table: RwLock<PoolState>,
 }
@@ -116,8 +116,9 @@ impl DialPermit<'_> {
         }
     }
 
-    /// Runs `work` under this permit. After the usual handshake time, the dial is only waiting for
-    /// a silent host and uses no CPU, so all permits but one are released.
+    /// Runs the dial `work` under this permit. If it takes longer than a normal handshake, all
+    /// permits but one are released, because the dial then only waits for a silent host and uses no
+    /// CPU.
     pub(super) async fn run<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         tokio::select! {
@@ -198,7 +199,8 @@ impl Pool {
         }
     }
 
-    /// Returns the active connection, dialling if necessary. With `on_news`, skips any backoff.
+    /// Returns the active connection, dialling if necessary. With `skip_backoff`, dials even during
+    /// a backoff.
     pub(super) async fn get_or_dial(
         self: &Arc<Self>,
         id: NodeId,
@@ -220,14 +222,14 @@ impl Pool {
     pub(super) fn dial_in_background(self: &Arc<Self>, id: NodeId) {
         let mut table = self.write();
         if !table.peers.contains_key(&id) {
-            // The result is not needed. A failure starts the backoff.
+            // The result is ignored: an error only means that the node cannot be dialled right now.
             let _ = self.ensure_dial(&mut table, id, false);
         }
     }
 
-    /// Like [`Self::dial_in_background`], for a node that a peer wants us to relay to. Relaying needs a direct
-    /// connection, so this dial uses no relays. Otherwise each relay would dial in turn, until all
-    /// members dial a dead node.
+    /// Starts a background dial to a node to which a peer asked us to relay packets. The dial does
+    /// not use relays itself. Otherwise each relay would dial in turn, until all members were
+    /// dialling a dead node.
     pub(super) fn dial_for_relaying(self: &Arc<Self>, id: NodeId) {
         let mut table = self.write();
         let is_new = !table.peers.contains_key(&id) && !table.dials.contains_key(&id);
@@ -284,8 +286,8 @@ impl Pool {
         let greeted = turn.run(async {
             let connection = self.dial_everywhere(id, &addresses).await?;
             if self.is_dial_over(id, &mark) {
-                // The peer connected to us meanwhile. `precedence` would prefer our later
-                // connection and replace theirs, so ours is dropped.
+                // The peer connected to us in the meantime. Drop our connection, because it is
+                // newer and would needlessly replace that one.
                 return Ok(None);
             }
             self.exchange_hellos(id, connection, None).await.map(Some)
@@ -306,8 +308,8 @@ impl Pool {
     /// Connects to a node directly or through relays.
     ///
     /// Relays are tried early if another member is known to reach the node, and later otherwise.
-    /// Without such a hint, a slow host tries no relays: other hosts may be slow too, so the node
-    /// is probably slow rather than unreachable.
+    /// Without such a hint, an overloaded host tries no relays: other hosts are likely overloaded
+    /// too, so the node is probably slow rather than unreachable.
     ///
     /// The caller sends a hello only on the returned connection, because a hello on a connection
     /// that is then dropped would make the node lose its existing one.
@@ -358,7 +360,7 @@ impl Pool {
         if failed { self.relay_delay() } else { RELAY_DELAY }
     }
 
-    /// Waits until `holds` returns true, re-checking whenever relays may have become due.
+    /// Waits until `condition` returns true. It is re-checked each time `relays_due` is notified.
     async fn wait_for_relay_condition(&self, holds: impl Fn() -> bool) {
         loop {
             let next = self.relays_due.notified();
@@ -369,7 +371,7 @@ impl Pool {
         }
     }
 
-    /// Sleeps for `wait`, and repeats as long as this host is running slow.
+    /// Sleeps for `wait`, and repeats as long as this host is overloaded.
     async fn sleep_while_late(&self, wait: Duration) {
         loop {
             sleep(wait).await;
@@ -395,7 +397,7 @@ impl Pool {
         self.read().routes.has_relay_hint(id)
     }
 
-    /// Returns the delay before relays are tried. It is longer on slow hosts.
+    /// Returns the delay before relays are tried. It is longer when this host is overloaded.
     pub(super) fn relay_delay(&self) -> Duration {
         self.lock_ack_timeout().relay_delay(self.lateness.load(Ordering::Relaxed))
     }
@@ -405,8 +407,8 @@ impl Pool {
         self.lock_ack_timeout().timeout(rtt, self.lateness.load(Ordering::Relaxed))
     }
 
-    /// Acquires a dial permit from a semaphore of size `turns`. On a slow host, each dial takes
-    /// several permits.
+    /// Acquires a dial permit from a semaphore of size `capacity`. When this host is overloaded,
+    /// each dial takes several permits, which lowers the concurrency.
     pub(super) async fn acquire_dial_permit<'t>(
         &self,
         of: &'t Semaphore,
@@ -421,7 +423,7 @@ impl Pool {
         turn
     }
 
-    /// Races these candidates to connect to a node.
+    /// Dials the candidates in parallel and returns the first connection to the node.
     pub(super) async fn race(
         &self,
         id: NodeId,
@@ -468,9 +470,9 @@ impl Pool {
         relays.take(RELAYS_TRIED_MAX).map(DialCandidate::Relay).collect()
     }
 
-    /// Handles a failed dial: notifies the waiters and starts the backoff. Does neither, and sends
-    /// no event, if the node has connected to us in the meantime. If the node was reported back
-    /// during the dial, retries once first.
+    /// Handles a failed dial: notifies the waiters and starts the backoff. Does nothing if the node
+    /// has connected to us in the meantime. If the node was reported online during the dial, dials
+    /// once more first.
     fn on_dial_failed(
         self: &Arc<Self>,
         id: NodeId,
@@ -499,11 +501,12 @@ impl Pool {
         };
         let Some(dial) = table.dials.remove(&id) else { return };
         if dial.is_for_relaying {
-            // A relay may still reach the node, so this failure is no evidence against it.
+            // This dial tried only direct paths. The node could still be reachable through a relay,
+            // so it is not reported as unreachable.
             return table.routes.relay_dial_failed(id);
         }
         dial.fail(&error, &self.counters);
-        // There may be no subscribers.
+        // Sending fails only if there are no subscribers, which is fine.
         let _ = self.events.send(Event::Unreachable { peer: id, addresses, error });
     }
 

@@ -25,12 +25,14 @@ use crate::peer::Peer;
 /// first lost packet.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timing for path upgrade dials. No traffic waits for them.
+/// Timing for dials that look for a better path. They can be slow, because traffic continues on the
+/// current path.
 const UPGRADE_TIMING: DialTiming =
     DialTiming { timeout: Duration::from_secs(3), relay_delay: Duration::ZERO };
 
 impl Pool {
-    /// Wakes the peer's path manager task, or starts it if the path needs attention.
+    /// Wakes the peer's path manager task, or starts one if the path is broken or a better one
+    /// could exist.
     pub(crate) fn check_path(self: &Arc<Self>, id: NodeId) {
         self.check_path_locked(&mut self.write(), id);
     }
@@ -48,7 +50,7 @@ impl Pool {
         }
     }
 
-    /// Re-evaluates all paths, because member addresses may have changed.
+    /// Re-evaluates the paths to all peers. Called when member addresses change.
     pub(crate) fn review_paths(self: &Arc<Self>) {
         for peer in self.peers() {
             self.check_path(peer.id);
@@ -65,8 +67,8 @@ impl Pool {
         self.relays_due.notify_waiters();
     }
 
-    /// Handles a relay's report that it cannot reach the peer. A connection through that relay
-    /// becomes suspect immediately.
+    /// Handles a relay's report that it cannot reach the peer. A connection through that relay is
+    /// treated as unresponsive immediately.
     pub(crate) fn on_relay_refused(self: &Arc<Self>, id: NodeId, through: NodeId) {
         self.relays.refuse(id, through);
         let peer = self.peer(id);
@@ -76,7 +78,7 @@ impl Pool {
         }
     }
 
-    /// Clears the backoff of a node that is known to be back.
+    /// Clears the dial backoff of a node that is known to be online again.
     pub(crate) fn reset_backoff(&self, id: NodeId) {
         let mut table = self.write();
         table.routes.reset_backoff(id);
@@ -85,8 +87,8 @@ impl Pool {
         }
     }
 
-    /// Marks the peer as presumed dead. Its connection is closed as soon as it is suspect, so that
-    /// the next send dials again.
+    /// Marks the peer as presumed dead. Its connection is closed as soon as an ACK times out, so
+    /// that the next send dials again.
     pub(crate) fn abandon(&self, id: NodeId) {
         let Some(peer) = self.peer(id) else { return };
         peer.ack_state.set_abandoned(true);
@@ -173,8 +175,8 @@ impl Pool {
     fn failover_candidates(&self, old: &Peer, not_through: Option<NodeId>) -> Vec<DialCandidate> {
         let addresses = self.known_addresses(old.id).into_iter().map(DialCandidate::from);
         let relays = self.relay_candidates(old.id, not_through);
-        // For a relayed peer, the direct paths are already being retried without success, so try
-        // other relays first.
+        // If the failed path was relayed, other relays are tried before direct addresses, because
+        // the direct ones are already known to fail.
         match not_through {
             Some(_) => relays.into_iter().chain(addresses).collect(),
             None => addresses.chain(relays).collect(),
@@ -224,7 +226,7 @@ async fn manage_path(pool: Arc<Pool>, id: NodeId, wake: Arc<Notify>) {
     }
 }
 
-/// Waits until the connection becomes suspect.
+/// Waits until an ACK times out on the peer's connection.
 async fn wait_until_suspect(peer: &Peer, wake: &Notify) {
     loop {
         wake.notified().await;

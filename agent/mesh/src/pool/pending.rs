@@ -14,7 +14,7 @@ use crate::peer::stats::Counters;
 use crate::wire::frames::PREFIX_BYTES;
 
 /// Maximum number of datagrams and messages buffered during a dial; the oldest is dropped first.
-/// Frames are limited by [`OUTBOX_BYTES_MAX`] instead, because a gap in them requires a repair.
+/// Push frames have the larger limit [`OUTBOX_BYTES_MAX`], because losing one forces a resync.
 const WAITING_MAX: usize = 16;
 
 /// Data to send to a peer.
@@ -99,7 +99,7 @@ impl PendingDial {
             outgoing.send_to(peer);
         }
         for waiter in self.waiters {
-            // The caller may have stopped waiting.
+            // Sending fails if the caller has stopped waiting, which is fine.
             let _ = waiter.send(Ok(peer.clone()));
         }
     }

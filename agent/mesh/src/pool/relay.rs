@@ -27,7 +27,7 @@ pub(crate) const INBOX_MAX: usize = 512;
 /// Rate limit for relayed packets per sender.
 const RELAY_RATE_LIMIT: RateLimit = RateLimit { per_second: 2000.0, burst: 500.0 };
 
-/// Interval for dropping token buckets that are full again.
+/// Interval for removing the token buckets of idle peers.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sends QUIC's outgoing relay packets to their relays, until the mesh ends.
@@ -63,8 +63,8 @@ pub(crate) async fn relay(pool: Weak<Pool>, mut messages: mpsc::Receiver<Message
                 }
             }
             Ok(RelayMessage::Carried { from: peer, packet }) => {
-                // Accept only known members and paths, so that forged ids cannot fill the relay
-                // table.
+                // The original sender must be a known member or already have a relay path.
+                // Otherwise forged sender ids could fill the relay table.
                 let known = pool.relays.contains(peer, from) || pool.addresses.of(peer).is_known();
                 if known && peer != pool.own {
                     let packet = bytes.slice_ref(packet);
@@ -102,7 +102,7 @@ fn forward(pool: &Arc<Pool>, from: NodeId, to: NodeId, packet: &[u8]) {
 /// Per-peer token buckets for relayed packets.
 struct RelayRateLimiter {
     start: Instant,
-    /// At most one bucket per peer. Full buckets are pruned.
+    /// The token bucket of each peer. A bucket that has refilled completely is removed.
     buckets: HashMap<NodeId, TokenBucket>,
     last_pruned: Option<Instant>,
 }

@@ -14,8 +14,8 @@ use crate::peer::Peer;
 use crate::peer::router::deliver;
 use crate::peer::stats::{DisconnectReason, Event};
 
-/// A superseded connection is closed after being idle for this long, so that in-flight data can
-/// arrive, but after [`RETIREMENT_MAX`] at the latest.
+/// Idle time after which a superseded connection is closed. The delay allows in-flight data to
+/// arrive. [`RETIREMENT_MAX`] limits the total wait.
 const RETIREMENT: Duration = Duration::from_secs(1);
 const RETIREMENT_MAX: Duration = Duration::from_secs(15);
 
@@ -50,7 +50,7 @@ impl Pool {
         let (peer, hello) = (new.id, new.hello.clone());
         match (precedence, old) {
             (None, _) | (_, None) => {
-                // There may be no subscribers.
+                // Sending fails only if there are no subscribers, which is fine.
                 let _ = self.events.send(Event::Connected { peer, hello });
             }
             (Some(Precedence::Restart), Some(old)) => {
@@ -130,8 +130,8 @@ impl Pool {
         let restarted = reason == DisconnectReason::Reset;
         let _ = self.events.send(Event::Disconnected { peer: peer.id, reason });
         if restarted {
-            // A stateless reset means that the agent is up again, so dial it immediately. If that
-            // fails, it is dialled later on demand.
+            // A QUIC stateless reset means that the peer's agent has restarted and is up, so dial
+            // it immediately. If that fails, it is dialled later on demand.
             let _ = self.ensure_dial(&mut table, peer.id, true);
         }
     }

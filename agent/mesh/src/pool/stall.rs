@@ -1,9 +1,9 @@
 //! MTU black-hole detection and recovery. The policy is in `peerage_cluster::black_hole`.
 //!
-//! When large data stalls, this node resets all in-flight streams, holds back large data and sends
-//! small messages one at a time. The peer is therefore not declared dead, and still gets receipts
-//! and small changes. Periodic probes detect when large packets get through again. A sync session
-//! then repairs the gaps, as after a lost connection.
+//! When large packets stop arriving, this node resets all in-flight streams, pauses large data and
+//! sends small messages one at a time. The peer is therefore not declared dead, and still gets
+//! write acknowledgements and small changes. Periodic probes detect when large packets get through
+//! again. A sync session then repairs the gaps, as after a lost connection.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -66,8 +66,9 @@ impl Pool {
         }
     }
 
-    /// Returns how long large data may stay unacknowledged. This equals the path's ACK timeout,
-    /// because the failure detector declares a peer dead after little more than twice that time.
+    /// Returns how long large data can stay unacknowledged before an MTU black hole is assumed. It
+    /// is as short as the ACK timeout, so that the fallback starts before the failure detector
+    /// declares the peer dead at about twice that time.
     fn black_hole_timeout(&self, peer: &Peer) -> Duration {
         self.ack_timeout_for(peer.connection.rtt())
     }
@@ -100,7 +101,7 @@ async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
     }
 }
 
-/// Holds back large data until a large probe succeeds or the connection closes.
+/// Pauses the sending of large data until a large probe succeeds or the connection closes.
 async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
     let black_hole = &peer.black_hole;
     let small_only = |small_only| {
@@ -111,8 +112,8 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
     };
     black_hole.set_send_timeout(pool.black_hole_timeout(peer) * 2);
     black_hole.hold();
-    // Let the streams reset first. Otherwise more large packets would fill the window meant for
-    // small ones.
+    // Yield so that the sending tasks reset their streams first. Otherwise more large packets would
+    // fill the congestion window that the small ones need.
     yield_now().await;
     small_only(true);
     pool.counters.stalls.add(1);
@@ -138,7 +139,7 @@ async fn hold_back(pool: &Arc<Pool>, peer: &Arc<Peer>, since: Instant) {
         }
         if trials.record_failure(since.elapsed(), small) {
             black_hole.mark_reported(since);
-            // There may be no subscribers.
+            // Sending fails only if there are no subscribers, which is fine.
             let _ = pool.events.send(Event::Stalled { peer: peer.id });
             pool.check_path(peer.id);
         }

@@ -13,8 +13,8 @@ async fn pair_with_black_hole(world: &TestMeshNetwork) -> (Node, Node) {
     let heard = async {
         while !is_held_back(&a.mesh, b.id) {
             a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
-            // b sends to a as well, as nodes do that probe each other. Packets of any size pass in
-            // this direction.
+            // b also sends to a, as it would when two nodes probe each other. Packets of any size
+            // pass in that direction.
             b.mesh.send_datagram(a.id, Bytes::from_static(b"ping"));
             let _ = timeout(Duration::from_millis(50), b.datagrams.recv()).await;
         }
@@ -31,12 +31,12 @@ async fn ethernet_mtu_is_found_with_one_probe() {
     let peer = a.mesh.pool.peer(b.id).unwrap();
     let path = || peer.connection.stats().path;
     wait_until("it sends packets of the full size", || path().current_mtu == 1452).await;
-    // A busy machine may confirm a probe so late that it counts as lost.
+    // Lost probes are subtracted, because on a busy machine a late ACK makes a probe count as lost.
     assert_eq!(path().sent_plpmtud_probes - path().lost_plpmtud_probes, 1);
 }
 
-/// Small frames such as receipts must still be sent, or no other node learns that a write is on
-/// this node's disk.
+/// Small frames must still be sent during an MTU black hole. They include write acknowledgements,
+/// without which other nodes cannot learn that this node stored a write.
 #[tokio::test]
 async fn small_frames_arrive_in_order_in_a_black_hole() {
     let world = TestMeshNetwork::default();
@@ -58,7 +58,8 @@ async fn small_frames_arrive_in_order_in_a_black_hole() {
     assert_eq!(with_timeout(b.frames.recv()).await.unwrap().bytes, large);
 }
 
-/// Otherwise QUIC would retransmit several lost small messages in one large packet.
+/// With several small messages in flight, QUIC could retransmit them together in one large packet,
+/// which would be dropped.
 #[tokio::test]
 async fn black_hole_allows_one_small_message_in_flight() {
     let world = TestMeshNetwork::default();
@@ -84,7 +85,7 @@ async fn black_hole_allows_one_small_message_in_flight() {
     assert_eq!(with_timeout(arrives).await.bytes, vec![3; 300]);
 }
 
-/// Whether large data is held back from a peer now.
+/// Returns whether sending large data to the peer is paused because of an MTU black hole.
 fn is_held_back(mesh: &Mesh, peer: NodeId) -> bool {
     mesh.pool.peer(peer).is_some_and(|peer| peer.black_hole.is_held())
 }

@@ -50,7 +50,8 @@ async fn slow_host_limits_concurrent_dials() {
 async fn backoff_grows_and_is_reset_by_a_connection() {
     let world = TestMeshNetwork::default();
     let (mut a, b, other) = (world.member(1), world.member(2), world.member(3));
-    // Another key at the address fails without a wait for a timeout.
+    // Pointing b's address at a node with another key makes each dial fail at once, without a
+    // timeout.
     world.set_socket_addrs(b.id, vec![other.address()]);
     let mut longest = Vec::new();
     for _ in 0..4 {
@@ -105,8 +106,8 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
     with_timeout(a.mesh.open(c.id, StreamKind::Sync)).await.unwrap();
 }
 
-/// A dial that started while a member was down can fail after its restart. That must not make the
-/// member suspect.
+/// A dial that started while a member was down can fail after the member has restarted. The member
+/// must not be reported as unreachable because of that.
 #[tokio::test]
 async fn dial_started_before_a_restart_is_retried() {
     let world = TestMeshNetwork::default();

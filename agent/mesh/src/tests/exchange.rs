@@ -62,7 +62,7 @@ async fn unknown_stream_kind_only_fails_that_stream() {
     send.write_all(&[201]).await.unwrap();
     let error = with_timeout(recv.read(&mut [0; 8])).await.unwrap_err();
     assert_eq!(error, quinn::ReadError::Reset(unknown));
-    // This kind is known, but nobody serves it at b.
+    // `InviteUses` is a valid stream kind, but b has no handler for it.
     let (_send, mut recv) = with_timeout(a.mesh.open(b.id, StreamKind::InviteUses)).await.unwrap();
     let error = with_timeout(recv.read(&mut [0; 8])).await.unwrap_err();
     assert_eq!(error, quinn::ReadError::Reset(unknown));

@@ -37,7 +37,7 @@ async fn join_connections_are_isolated_and_limited() {
 
     let many = with_timeout(joiner.mesh.dial_join(seed.id, &at)).await.unwrap();
     assert_eq!(closed_with(&many).await, CloseCode::Busy);
-    // A finished join frees its slot. The seed's dial-back uses the same protocol.
+    // Closing one join connection frees its slot for a new one.
     held.pop().unwrap().1.connection.close(CloseCode::Done.number().into(), b"");
     with_timeout(async {
         loop {

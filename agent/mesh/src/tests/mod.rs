@@ -143,7 +143,7 @@ impl Node {
     }
 }
 
-/// A gate with an in-memory roster.
+/// A `Gate` that accepts peers according to an in-memory member list.
 struct TestGate {
     hello: Mutex<Option<Hello>>,
     members: Arc<Mutex<HashSet<NodeId>>>,

@@ -88,8 +88,8 @@ async fn joiner_dials_its_seed_by_name() {
     assert!(error.contains(&format!("{silent} of other.lan (silent)")), "{error}");
 }
 
-/// A host may have a member's address on a local bridge, so that the dial reaches the host itself.
-/// That must not be taken as a change of the member's identity.
+/// A host can have a member's address on a local bridge, so that the dial reaches the host itself.
+/// That must not be reported as the member having a different key.
 #[tokio::test]
 async fn reaching_oneself_is_not_a_wrong_key_of_the_peer() {
     let world = TestMeshNetwork::default();
@@ -104,7 +104,7 @@ async fn reaching_oneself_is_not_a_wrong_key_of_the_peer() {
         assert!(message.contains(&format!("{} (that address is this very host's)", a.address())));
         assert!(message.contains("127.0.0.9:9 (silent)"), "{message}");
     }
-    // If that is the only address, the error says only that.
+    // If the dialling host's own address is the only one, the error reports just that.
     world.set_socket_addrs(b.id, vec![a.address()]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     assert!(matches!(error, DialError::WrongKey { is_self: true, .. }), "{error:?}");

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// The design target is two seconds; the rest is slack for a loaded test machine.
+/// Time limit for a failover. The design target is two seconds; the rest is slack for a loaded test
+/// machine.
 const MOVED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Interval between sends while waiting for a failover.
@@ -151,7 +152,7 @@ async fn abandoned_peer_is_closed_only_if_unresponsive() {
     })
     .await;
 
-    // b may be presumed dead before its connection is suspect.
+    // This time b is marked as presumed dead before any ACK has timed out.
     a.mesh.abandon(b.id);
     world.faults.cut_between(a.address(), b.address());
     wait_until("it is let go when it does not answer", || {
@@ -183,7 +184,8 @@ pub(super) fn path(from: &Node, to: &Node) -> Option<Path> {
     from.mesh.peer(to.id).map(|peer| peer.path)
 }
 
-/// Sends frames with this mark until one arrives.
+/// Sends one-byte frames containing `mark` until one arrives. Panics if none arrives `within` the
+/// time limit.
 pub(super) async fn assert_frames_pass(from: &Node, to: &mut Node, mark: u8, within: Duration) {
     let start = Instant::now();
     loop {

@@ -6,7 +6,8 @@ use super::paths::{assert_frames_pass, path};
 use super::*;
 use crate::wire::endpoint::endpoint;
 
-/// The design target is two seconds; the rest is slack for a loaded test machine.
+/// Time limit for a failover. The design target is two seconds; the rest is slack for a loaded test
+/// machine.
 const MOVED_WITHIN: Duration = Duration::from_secs(6);
 
 #[tokio::test]
@@ -45,7 +46,7 @@ async fn partitioned_pair_uses_a_relay_until_healed() {
     with_timeout(write_frame(&mut session.send, b"answer", 100)).await.unwrap();
     assert_eq!(with_timeout(read_frame(&mut recv, 100)).await.unwrap().unwrap(), "answer");
 
-    // c relayed all of this without receiving any of it itself.
+    // c relayed all of this traffic, and none of it was delivered to c's own handlers.
     assert!(c.mesh.totals().carried > 50, "{:?}", c.mesh.totals());
     assert!(c.datagrams.try_recv().is_err() && c.messages.try_recv().is_err());
     assert!(c.frames.try_recv().is_err() && c.sessions.try_recv().is_err());
@@ -127,15 +128,15 @@ async fn relay_that_cannot_reach_the_peer_is_skipped() {
     connect_all(&useful, &[&a, &b]).await;
     world.faults.cut_between(a.address(), b.address());
     world.faults.cut_between(useless.address(), b.address());
-    // This holds even if `useless` is the suggested relay.
+    // The working relay is chosen even if `useless` is suggested as the relay.
     a.mesh.suggest_relay(b.id, useless.id);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(path(&a, &b), Some(Path::Through(useful.id)));
     assert_eq!(useless.mesh.totals().carried, 0);
 }
 
-/// If relays recruited further relays, the requests would cascade until all members dial a dead
-/// node endlessly.
+/// A relay must not ask other relays to reach the target for it. Such requests would cascade until
+/// all members were endlessly dialling a dead node.
 #[tokio::test]
 async fn relay_uses_other_relays_only_for_its_own_dials() {
     let world = TestMeshNetwork::default();
@@ -181,7 +182,7 @@ async fn relaying_is_single_hop_and_members_only() {
     with_timeout(a.mesh.connect(d.id)).await.unwrap();
     assert_eq!(path(&a, &d), Some(Path::Through(c.id)));
     assert!(matches!(with_timeout(a.mesh.connect(b.id)).await, Err(DialError::Unreachable { .. })));
-    // c may have a relayed connection to b by now, but does not relay over it.
+    // Even if c has a relayed connection to b by now, it does not relay a's packets over it.
     assert!(!a.mesh.is_connected(b.id) && !b.mesh.is_connected(a.id));
 
     // c claims that a packet comes from an unknown node.
@@ -291,7 +292,7 @@ async fn relay_cannot_read_the_traffic() {
     carrying.abort();
 }
 
-/// Connects one node with others.
+/// Connects `node` to each of `others`, and waits until both sides see the connection.
 async fn connect_all(one: &Node, others: &[&Node]) {
     for other in others {
         with_timeout(one.mesh.connect(other.id)).await.unwrap();

@@ -34,7 +34,7 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
             assert!(node.events.try_recv().is_err(), "a superseded connection is no event");
         }
     }
-    // On a busy host most pairs do not race.
+    // Only one raced pair is required, because on a busy host most dials do not overlap.
     assert!(raced > 0, "none of 24 pairs dialled each other at once");
 }
 
@@ -73,7 +73,7 @@ fn killed_and_restarted_peer_is_reached_immediately() {
     assert_eq!(first.from, a.id);
     assert!(took < Duration::from_secs(2), "{took:?}");
     assert_eq!(a.mesh.peer(id).unwrap().boot, 2);
-    // The port of b may refuse packets while b is away.
+    // `Refused` events are ignored, because b's port is closed while b restarts.
     let refused = |event: &Event| matches!(event, Event::Refused { .. });
     let seen = std::iter::from_fn(|| a.events.try_recv().ok());
     let seen: Vec<_> = seen.filter(|event| !refused(event)).collect();
@@ -96,7 +96,8 @@ async fn only_a_later_boot_replaces_a_connection() {
     with_timeout(b.mesh.connect(a.id)).await.unwrap();
     wait_until("a knows b", || a.mesh.is_connected(b.id)).await;
 
-    // The same key from another socket: first with a later boot number, then an earlier one.
+    // Two agents with b's key now connect: first one with a higher start counter (`boot`), then the
+    // original with its lower one.
     let again = world.start(2, LOCAL, 7);
     with_timeout(again.mesh.connect(a.id)).await.unwrap();
     wait_until("the later start counts", || a.mesh.peer(b.id).is_some_and(|p| p.boot == 7)).await;
@@ -126,7 +127,7 @@ async fn close_reason_reaches_the_peer() {
     assert_eq!(reason, DisconnectReason::ByPeer { code: CloseCode::Removed, message });
     wait_until("a forgets b", || !a.mesh.is_connected(b.id)).await;
 
-    // The mesh goes on after that, until it is shut down.
+    // Closing one connection does not stop the mesh: it can reconnect until it is shut down.
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let start = Instant::now();
     a.mesh.shutdown(CloseCode::Leaving, "so long").await;
@@ -148,7 +149,7 @@ async fn dropped_connection_is_not_a_graceful_leave() {
     let dial = initiate_hello(&connection, b.id, None, &*a.mesh.pool.gate);
     with_timeout(dial).await.unwrap();
     assert!(matches!(with_timeout(b.events.recv()).await.unwrap(), Event::Connected { .. }));
-    // A dial drops its connection like this when another one was faster.
+    // Drop the connection without a close code, as a dial does when it loses a race.
     drop(connection);
     let event = with_timeout(b.events.recv()).await.unwrap();
     let Event::Disconnected { reason: DisconnectReason::ByPeer { code, .. }, .. } = event else {

@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// Size of a handshake packet. Larger packets count as full.
 const HANDSHAKE_BYTES: usize = 1200;
 
-/// Load added per full packet. Every other packet, such as an ACK, subtracts one.
+/// Amount by which each full-size packet raises the load score. Every smaller packet, such as an
+/// ACK, lowers it by one.
 const FULL_WEIGHT: u8 = 2;
 
-/// Load at which batching starts.
+/// Load score at which segmentation offload is enabled.
 const BATCHING_LOAD: u8 = 64;
 const LOAD_MAX: u8 = 128;
 

@@ -16,21 +16,21 @@ use quinn_proto::RttEstimator;
 
 use crate::preauth::PreauthGuard;
 
-/// Minimum congestion window while only small data is being sent. Lost large packets count as in
-/// flight until a timer with growing backoff expires, which would otherwise block small data.
+/// Minimum congestion window during an MTU black hole, in bytes. Lost large packets count as in
+/// flight until a long timer expires, so without a minimum they would block small data.
 const SMALL_WINDOW: u64 = 32 * 1024;
 
 /// Factory for the observing congestion controller.
 #[derive(Debug, Default)]
 pub(crate) struct ObservedCubicFactory {
     cubic: Arc<CubicConfig>,
-    /// Held only for its `Drop`: QUIC drops the factory with the connection, which releases the
-    /// pre-authentication count.
+    /// Keeps the connection counted as unauthenticated. QUIC drops this factory together with the
+    /// connection, which releases the count.
     _open: Option<Arc<PreauthGuard>>,
 }
 
 impl ObservedCubicFactory {
-    /// Creates a factory for one inbound connection. It holds `open` for as long as QUIC keeps the
+    /// Creates a factory for one inbound connection. It holds `guard` for as long as QUIC keeps the
     /// connection.
     pub(crate) fn with_guard(open: Arc<PreauthGuard>) -> Self {
         Self { _open: Some(open), ..Self::default() }
@@ -47,10 +47,11 @@ impl ControllerFactory for ObservedCubicFactory {
 /// The acknowledgement state of a path's full-size packets.
 #[derive(Debug, Default)]
 pub(crate) struct AckObserver {
-    /// When the first full packet after the last acknowledged one was sent.
+    /// When the oldest full-size packet that still awaits an ACK was sent. Any full-size ACK resets
+    /// it.
     waits_since: Mutex<Option<Instant>>,
     confirmed: AtomicU64,
-    /// Whether a packet was lost since then.
+    /// Whether a packet was lost during the current wait for a full-size ACK.
     lost: AtomicBool,
     /// Whether large data has been cancelled, so that only small data is being sent.
     small_only: AtomicBool,
@@ -63,7 +64,8 @@ impl AckObserver {
         controller.ok().map(|controller| controller.observer)
     }
 
-    /// Returns since when full packets have been in flight without any being acknowledged.
+    /// Returns when the current wait for a full-size packet's ACK began, or `None` if no such
+    /// packet is outstanding.
     pub(crate) fn unacked_since(&self) -> Option<Instant> {
         *self.lock()
     }
@@ -73,14 +75,14 @@ impl AckObserver {
         self.confirmed.load(Ordering::Relaxed)
     }
 
-    /// Stops waiting for the full packets sent so far: their streams were reset, or they belonged
-    /// to the handshake, in which not every packet is acknowledged.
+    /// Forgets the outstanding full-size packets. Call it when no ACK is expected for them: after
+    /// their streams were reset, or after the handshake.
     pub(crate) fn clear_unacked(&self) {
         *self.lock() = None;
     }
 
-    /// Sets whether only small data is left to send. The window then has a lower bound, so that
-    /// small data does not wait for packets that were lost before.
+    /// Sets whether only small data is being sent. If so, the congestion window has a minimum size,
+    /// so that small data is not blocked by lost large packets.
     pub(crate) fn set_small_only(&self, small_only: bool) {
         self.small_only.store(small_only, Ordering::Relaxed);
     }

@@ -27,8 +27,8 @@ use super::timer::QuicRuntime;
 use super::tls::Identity;
 use crate::preauth::PreauthGuard;
 
-/// QUIC idle timeout. There are no keep-alives: the failure detector probes each member of the
-/// active view well within this time.
+/// QUIC idle timeout. No keep-alives are needed, because the failure detector probes each connected
+/// member well within this time.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Requested kernel buffer size per direction, enough for a burst from all peers.
@@ -51,8 +51,8 @@ const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Receive window per connection.
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 
-/// Stream limit and receive window of an unauthenticated caller: enough for a hello, or for a join
-/// request and the joiner's ready message.
+/// Maximum number of streams for an unauthenticated peer. One is enough for a hello or a join
+/// request.
 const UNPROVEN_STREAMS_MAX: u32 = 1;
 const UNPROVEN_WINDOW_BYTES: u32 = 16 * 1024;
 
@@ -63,13 +63,13 @@ const SEND_WINDOW_BYTES: u64 = 4 * 1024 * 1024;
 /// is retransmitted after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// Minimum step of the MTU search. It exceeds half the distance from 1,200 to 1,452 bytes, so the
-/// first probe has the full size and is the only one on Ethernet. If it is lost, 1,325 bytes are
+/// Minimum step of the path MTU search, in bytes. It is large so that the first probe has the full
+/// 1,452 bytes and is the only one needed on Ethernet. If that probe is lost, 1,325 bytes are
 /// tried, which fit most tunnels.
 const MTU_STEP_BYTES: u16 = 127;
 
-/// Minimum interval between stateless resets. After a restart all peers need a reset at once before
-/// they accept the new boot; with quinn's default of 20 ms, 32 peers took a second. There is no
+/// Minimum interval between QUIC stateless resets. It is zero because after a restart all peers
+/// need a reset at once; with quinn's default of 20 ms, 32 peers would take a second. There is no
 /// amplification risk: a reset is sent only for valid [`ConnectionIds`] and is smaller than the
 /// packet that triggered it (RFC 9000, section 10.3.3).
 const MIN_RESET_INTERVAL: Duration = Duration::ZERO;
@@ -77,7 +77,7 @@ const MIN_RESET_INTERVAL: Duration = Duration::ZERO;
 /// Maximum number of handshakes waiting to be accepted.
 const INCOMING_MAX: usize = 1024;
 
-/// Buffer limits for waiting handshakes: per handshake and in total.
+/// Maximum bytes buffered for one handshake that is waiting to be accepted.
 const INCOMING_BYTES: u64 = 64 * 1024;
 const INCOMING_BYTES_ALL: u64 = 4 * 1024 * 1024;
 
@@ -154,8 +154,8 @@ pub(crate) struct AcceptConfig {
 }
 
 impl AcceptConfig {
-    /// Returns the config for one connection. It owns `open`, so the connection is counted until
-    /// QUIC frees it and drops the config.
+    /// Returns the server config for one inbound connection. The config owns `guard`, so the
+    /// connection counts as unauthenticated until QUIC frees it.
     pub(crate) fn for_connection(&self, open: Arc<PreauthGuard>) -> Arc<ServerConfig> {
         let mut transport = restrict_for_preauth(transport(self.mtu_discovery));
         transport.congestion_controller_factory(Arc::new(ObservedCubicFactory::with_guard(open)));
@@ -240,7 +240,7 @@ fn bind_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
-    // The kernel caps what it grants; a small buffer costs retransmissions, not correctness.
+    // Errors are ignored, because a smaller buffer only causes more retransmissions.
     let _ = sockopt::set_socket_recv_buffer_size(&socket, SOCKET_BUFFER_BYTES);
     let _ = sockopt::set_socket_send_buffer_size(&socket, SOCKET_BUFFER_BYTES);
     rustix::net::bind(&socket, &address)?;

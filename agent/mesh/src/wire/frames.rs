@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// Size of the length prefix.
 pub(crate) const PREFIX_BYTES: usize = 4;
 
-/// Buffer growth step: this many bytes, or [`STEP_TIMES`] times the bytes received, whichever is
-/// larger.
+/// Minimum step by which the read buffer grows, in bytes. Once more has arrived, the step is
+/// [`STEP_TIMES`] times the bytes received.
 const STEP_BYTES: usize = 64 * 1024;
 const STEP_TIMES: usize = 4;
 
@@ -82,7 +82,7 @@ where
     if frame.len() > bound {
         return Err(FrameError::TooLong { found: frame.len(), bound });
     }
-    // Both parts go into the stream's own buffer, and leave in one packet.
+    // Two writes do not cause two packets, because QUIC buffers both before it sends.
     stream.write_all(&prefix(frame)).await.map_err(FrameError::Stream)?;
     stream.write_all(frame).await.map_err(FrameError::Stream)
 }

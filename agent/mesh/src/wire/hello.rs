@@ -26,8 +26,8 @@ use super::frames::{FrameError, read_frame, write_frame};
 /// Timeout for the exchange, from the end of the TLS handshake.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum delay of a hello, beyond its transit time, for which the clocks are still compared. A
-/// longer delay would look like clock skew. The limit is well below the skew that causes a warning.
+/// Maximum processing delay of a hello for its timestamp to be used as a clock sample. A longer
+/// delay would be mistaken for clock skew. The limit is well below the skew that causes a warning.
 const SAMPLE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// How long a rejected peer's connection stays open, so that it can read the reason.
@@ -35,9 +35,9 @@ const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 
 /// Authorizes peers and supplies this node's hello.
 pub trait Gate: Send + Sync + 'static {
-    /// Waits until this node's hello is final. Other members learn of a joiner's admission just
-    /// before the joiner does, so their dials are delayed, up to the hello timeout, instead of
-    /// being rejected.
+    /// Waits until this node is ready to respond to hellos. While a node joins, other members can
+    /// learn of its admission before it does. Their connections then wait here, up to the hello
+    /// timeout, instead of being rejected.
     fn settled(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -60,8 +60,8 @@ pub trait Gate: Send + Sync + 'static {
     /// yet.
     fn refused(&self, peer: NodeId, refusal: Refusal);
 
-    /// Whether this is a known address of a member. Such callers can use reserved slots when
-    /// unauthenticated peers have taken the others.
+    /// Returns whether `address` is a known address of a member. Connections from such addresses
+    /// can use reserved handshake slots when unauthenticated peers have taken the others.
     fn is_members(&self, _address: IpAddr) -> bool {
         false
     }
@@ -167,7 +167,7 @@ pub(crate) struct HelloOutcome {
     /// How far the peer's wall clock is ahead of ours, accurate to [`SAMPLE_WAIT_MAX`] plus half a
     /// round trip. `None` if a hello was delayed for longer.
     pub(crate) clock_ahead_ms: Option<i64>,
-    /// The id of the connection that the dialler is replacing with this one.
+    /// The id of the older connection that this one replaces, if any.
     pub(crate) supersedes: Option<u64>,
 }
 
@@ -270,8 +270,8 @@ pub(crate) async fn accept_hello(
             (Ok(_), Some(_)) if peer == key.node_id() => {
                 refuse(RefusalCode::DuplicateIdentity, "this node has the same identity")
             }
-            // Ask the gate even if this node is not in a cluster: its refusal explains how this
-            // node left the last one.
+            // The gate is consulted even if this node is not in a cluster, because its refusal
+            // explains to the peer how this node's last membership ended.
             (Ok(theirs), _) => authorize(connection, peer, theirs, gate).await,
         };
         match (verdict, theirs, ours) {
@@ -281,8 +281,8 @@ pub(crate) async fn accept_hello(
                 let starts = ours.boot_id().zip(theirs.beside);
                 let word = starts.map(|(own, other)| DuplicateIdentityProof::sign(key, own, other));
                 let answer = HelloResponse::Hello(Hello { word, ..ours }).encode();
-                // Raise the limits first, since the peer may send more as soon as it reads the
-                // response.
+                // Raise the flow-control limits before responding, because the peer can send more
+                // data as soon as it reads the response.
                 trust(connection);
                 write_frame(&mut send, &answer, HELLO_BYTES_MAX).await?;
                 // This fails only if the stream is already closed.
@@ -330,8 +330,9 @@ fn refuse(code: RefusalCode, message: impl Into<String>) -> Verdict {
     Verdict::Refuse(Refusal::new(code, message))
 }
 
-/// Returns how far the peer's clock is ahead of ours, given that it was read `later_ms` after ours.
-/// Returns `None` if `waited` exceeds [`SAMPLE_WAIT_MAX`].
+/// Returns how far the peer's clock is ahead of ours, in milliseconds. `later_ms` is how long after
+/// ours the peer's clock was read. Returns `None` if the hello was delayed by more than
+/// [`SAMPLE_WAIT_MAX`].
 fn clock_ahead_ms(ours: &Hello, theirs: &Hello, later_ms: i64, waited: Duration) -> Option<i64> {
     let ahead = i128::from(theirs.wall_ms) - i128::from(ours.wall_ms) - i128::from(later_ms);
     let ahead = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;

@@ -29,7 +29,7 @@ pub(crate) struct SendErrorLog {
 impl SendErrorLog {
     /// Logs a send error, unless one was recently logged for this address.
     pub(crate) fn log(&self, to: SocketAddr, error: &io::Error) {
-        // An MTU probe that exceeds the interface's MTU is expected to fail.
+        // EMSGSIZE is not logged, because MTU probes are expected to fail with it.
         if error.raw_os_error() == Some(Errno::MSGSIZE.raw_os_error()) {
             return;
         }

@@ -41,8 +41,8 @@ const ERRORS_AT_A_TIME: usize = 64;
 /// Size of the control message buffer for one queued error. About 100 bytes are needed.
 const ERROR_BYTES_MAX: usize = 512;
 
-/// Maximum number of send attempts per packet. Each failed attempt consumes a pending error of an
-/// earlier packet.
+/// Maximum number of send attempts per packet. Retries are needed because Linux reports an earlier
+/// packet's ICMP error on the next send.
 const SEND_TRIES_MAX: usize = 4;
 
 /// Number of consecutive receive errors after which the socket fails.
@@ -62,9 +62,10 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// Reports that the port at `address` is closed.
+    /// Reports that `address` returned ICMP port unreachable.
     pub fn report(&self, address: SocketAddr) {
-        // There is no subscriber before the mesh starts or after it ends.
+        // Sending fails if there is no subscriber, which is normal before the mesh starts and after
+        // it ends.
         let _ = self.0.send(canonical(address));
     }
 
@@ -95,7 +96,7 @@ impl IcmpAwareSocket {
     /// # Errors
     /// A socket error.
     pub(crate) fn new(socket: std::net::UdpSocket, refusals: Refusals) -> io::Result<Self> {
-        // Without this option, dead peers are detected only by timeouts.
+        // `IP_RECVERR` delivers ICMP errors. Without it, dead peers are detected only by timeouts.
         let v4 = setsockopt(&socket, sockopt::Ipv4RecvErr, &true);
         let v6 = match socket.local_addr()? {
             SocketAddr::V4(_) => Ok(()),
@@ -203,8 +204,8 @@ impl AsyncUdpSocket for IcmpAwareSocket {
             match self.io.try_io(Interest::READABLE, receive) {
                 Ok(count) => return Poll::Ready(Ok(count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // The error belongs to a packet that was sent before, so receiving is tried again,
-                // unless errors never end.
+                // A receive error is usually the ICMP error of a packet sent earlier, so retry.
+                // Give up only after many errors in a row.
                 Err(error) => {
                     errors += 1;
                     if errors == RECEIVE_ERRORS_MAX {
@@ -340,7 +341,8 @@ mod tests {
         }
     }
 
-    /// A broadcast without `SO_BROADCAST` stands in for any packet that the kernel rejects.
+    /// The test sends a broadcast without `SO_BROADCAST`, as an easy way to make the kernel reject
+    /// a packet.
     #[tokio::test]
     async fn send_error_drops_the_packet_and_is_logged_once() {
         let (socket, _) = socket((Ipv4Addr::UNSPECIFIED, 0)).unwrap();

@@ -1,9 +1,9 @@
-//! TLS 1.3 with raw public keys (RFC 7250) on both sides: a node is its Ed25519 key, so there are
-//! no certificates, names or authorities.
+//! TLS 1.3 with raw public keys (RFC 7250) on both sides. A node is identified by its Ed25519 key,
+//! so there are no certificates, names or authorities.
 //!
-//! Neither side resumes sessions: a ticket would let a key in again that was refused meanwhile.
-//! This module does not decide which keys are welcome, except that a dialler insists on the key of
-//! the node that it dialled.
+//! Session resumption is disabled, because a ticket could let a key back in that has since been
+//! refused. This module does not authorize keys. It only checks that a dialled node presents the
+//! expected one.
 
 use std::sync::{Arc, OnceLock};
 
@@ -54,6 +54,8 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
+    /// Creates the TLS identity from the node's key pair.
+    ///
     /// # Errors
     /// rustls rejects the key, which cannot happen for a valid [`Keypair`].
     pub(crate) fn new(keypair: &Keypair) -> Result<Self, Error> {
@@ -129,8 +131,8 @@ pub fn joining_binding(connection: &quinn::Connection) -> Option<Binding> {
     Some(binding)
 }
 
-/// Returns the connection's id, which only its two ends can derive. Before the handshake is
-/// complete it is zero, which supersedes no connection.
+/// Returns an id for the connection that only its two ends can derive. Returns zero, which matches
+/// no connection, before the handshake is complete.
 pub(crate) fn connection_name(connection: &quinn::Connection) -> u64 {
     let mut name = [0; 8];
     let label = b"EXPORTER-peerage-connection-name";

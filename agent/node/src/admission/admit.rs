@@ -34,13 +34,13 @@ use super::transport::AdmissionTransport;
 use super::validate::{AdmissionContext, JoinAttempt};
 use crate::replica::{ReplicaHandle, TransactionError, Views};
 
-/// Admits joiners on a seed node.
+/// The server side of the join protocol: admits joining nodes to this member's cluster.
 pub struct Admitter<S> {
     /// This node.
     pub me: NodeId,
-    /// Its Data Center.
+    /// The id of this node's cluster.
     pub datacenter: DataCenterId,
-    /// Its replica.
+    /// This node's replica of the cluster state.
     pub replica: ReplicaHandle,
     /// Access to the mesh.
     pub surroundings: Arc<S>,
@@ -110,7 +110,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         match self.admit(connection, &mut send, &mut recv, &attempt, pending_join).await {
             Ok(judged) => {
                 info!(name = %judged.name, node = %joiner.short(), "admitted");
-                // The joiner closes once it has the last frame on disk.
+                // Wait for the joining node to close the connection, which it does once it has
+                // stored the last frame.
                 let _ = timeout(FRAME_TIMEOUT, connection.closed()).await;
                 Ok(())
             }
@@ -126,8 +127,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         }
     }
 
-    /// Performs a dry run with local knowledge only. Other members are not notified, so no other
-    /// joiner has to wait. Returns this member's name.
+    /// Checks a join request without admitting the node, and returns this member's name. Other
+    /// members are not notified of the attempt, so it does not delay real joins.
     async fn dry_run(
         &self,
         attempt: &JoinAttempt,
@@ -181,18 +182,18 @@ impl<S: AdmissionTransport> Admitter<S> {
         }
         if let Some(preparing) = preparing {
             preparing.wait_for_batch(join_batch_delay(self.roster().count())).await;
-            // The joiner may have given up meanwhile.
+            // Stop if the joining node closed the connection during the wait.
             connection.close_reason().map_or(Ok(()), Err)?;
         }
         if !judged.already {
-            // Check again right before the write: another member may have admitted a node
-            // meanwhile.
+            // Check again right before the write, because another member could have admitted a node
+            // in the meantime.
             self.check_uses(&judged.terms, joiner).await?;
             self.check_gone(&judged).await?;
         }
         let judged = self.write_admission(judged, attempt, &seen, agreements).await?;
-        // Include the removal of the replaced member, so that the joiner sees that it holds the
-        // name.
+        // The removal of the replaced member is sent too, so that the joining node sees that the
+        // name is now its own.
         let records = [Some(joiner), judged.replaces].map(|node| node.map(|id| member_path(&id)));
         let admission = self.replica.read(move |replica| {
             let documents = records.iter().flatten().filter_map(|path| replica.document(path));
@@ -224,8 +225,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         }
     }
 
-    /// Dials the joiner back. Returns the observed addresses at which it responded, in addition to
-    /// its advertised ones.
+    /// Checks that this node can connect to the joining node. Returns the addresses, other than its
+    /// advertised ones, at which it responded.
     async fn check_reachable(&self, attempt: &JoinAttempt) -> Result<Vec<SocketAddr>, Refusal> {
         let JoinAttempt { request, joiner, remote, .. } = attempt;
         let (transport, joiner) = (self.surroundings.clone(), *joiner);
@@ -242,9 +243,10 @@ impl<S: AdmissionTransport> Admitter<S> {
         })
     }
 
-    /// Validates again and writes in one transaction, so that two joiners cannot take the same name
-    /// here. `seen` holds the joiner's observed addresses. `agreements` is the value of
-    /// [`Replica::gc_rounds`] when the joiner received its snapshot.
+    /// Validates the request again and writes the admission in one transaction, so that two joining
+    /// nodes cannot take the same name here. `observed_addresses` are the extra addresses at which
+    /// the node responded. `gc_rounds_at_snapshot` is the number of GC rounds that were complete
+    /// when it received its snapshot.
     async fn write_admission(
         &self,
         judged: ValidatedJoin,
@@ -259,12 +261,13 @@ impl<S: AdmissionTransport> Admitter<S> {
         let decide = move |replica: &Replica, views: &Views| {
             let judged = context.validate(&views.roster, &attempt)?;
             if judged.replaces != replaces {
-                // Another member has the name now, and nobody has checked whether that one is gone.
+                // The requested name now belongs to a different member, which has not been checked
+                // for being offline.
                 return Err(Refusal::Busy("the name is just being given to another".into()));
             }
             if replica.gc_round_count() != agreements {
-                // A GC round has completed, and the joiner may lack changes below the new
-                // watermark.
+                // A garbage-collection round completed after the snapshot was sent, so the joining
+                // node could lack changes that have since been discarded.
                 return Err(Refusal::Busy(
                     "the members have just garbage-collected deleted settings".into(),
                 ));

@@ -10,10 +10,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// A barrier for the joiners that are being admitted here.
+/// A barrier that makes concurrently joining nodes wait for each other, so that their admissions
+/// share one commit.
 #[derive(Debug, Default)]
 pub(super) struct AdmissionBatch {
-    /// How many of them are not ready yet.
+    /// The number of joining nodes that are not ready yet.
     preparing: AtomicUsize,
     /// Releases the joiners that are ready.
     release: Notify,
@@ -31,8 +32,8 @@ impl AdmissionBatch {
 }
 
 impl BatchTicket<'_> {
-    /// Marks the joiner as ready. Waits until all others are ready, or any of them has waited for
-    /// `wait`.
+    /// Marks this joining node as ready. Waits until all others are ready too, or until one node in
+    /// the batch has waited for `wait`.
     pub(super) async fn wait_for_batch(self, wait: Duration) {
         let release = &self.0.release;
         let released = release.notified();
@@ -60,7 +61,8 @@ mod tests {
 
     const WAIT: Duration = Duration::from_millis(100);
 
-    /// Returns after how many milliseconds a joiner is released that takes `needs_ms` to get ready.
+    /// Simulates a joining node that needs `needs_ms` to get ready. Returns the milliseconds until
+    /// the batch releases it.
     async fn released_after_ms(together: &AdmissionBatch, needs_ms: u64) -> u128 {
         let (preparing, begun) = (together.prepare(), Instant::now());
         sleep(Duration::from_millis(needs_ms)).await;

@@ -19,7 +19,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// Timeout for dialling the joiner's addresses, after name resolution.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Extra time to wait for the observed addresses once the joiner has responded at any address.
+/// Extra time to wait for the dials to a joining node's source addresses, once it has responded at
+/// any address.
 const OBSERVED_GRACE: Duration = Duration::from_millis(500);
 
 /// The origin of an address that is dialled.
@@ -105,8 +106,9 @@ where
     if !is_reached {
         return Err(describe_failure(causes, &sources));
     }
-    // Drop addresses that an advertised name resolves to: in the record they would outlive a DNS
-    // change. The joiner may have responded there before the lookup finished.
+    // Drop observed addresses that an advertised name resolves to, because a stored IP address
+    // would go stale after a DNS change. First wait for the lookups, which can be slower than the
+    // dial.
     if let (Some(until), false) = (until, seen.is_empty()) {
         let lookups = advertised.iter().filter_map(Address::name).take(NAMES_MAX);
         let lookups = futures_util::future::join_all(lookups.map(|name| names.resolve(name)));
@@ -165,8 +167,9 @@ where
     dialled.unwrap_or_else(|_| Err(mtu_hint(at).unwrap_or_else(silent)))
 }
 
-/// Returns the observed candidates that were not advertised: `remote`, and the same host with the
-/// advertised port, which a router may forward. Empty if `remote` has only local meaning.
+/// Returns the addresses to try besides the advertised ones: the source address `remote`, and the
+/// same IP with the advertised port, in case a router forwards it. Empty if `remote` is a loopback,
+/// link-local or reserved address.
 fn observed_candidates(advertised: &[Address], remote: SocketAddr) -> Vec<SocketAddr> {
     let remote = canonical(remote);
     if !is_dialable(remote.ip()) || remote.ip().is_loopback() {
@@ -213,8 +216,9 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    /// Runs [`dial_back`] against a joiner that responds at `answers`, each after the given
-    /// milliseconds. Returns the result and the addresses tried.
+    /// Runs [`dial_back`] against a simulated joining node. `responses` lists the addresses at
+    /// which it responds, each with a delay in milliseconds. Returns the result and the addresses
+    /// tried.
     async fn run_dial_back(
         advertised: &[Address],
         remote: &str,
@@ -253,7 +257,7 @@ mod tests {
         assert_eq!(found, Ok(vec![at(SOURCE)]));
         let all = [ADVERTISED, SOURCE, "203.0.113.9:4747"].map(at);
         assert_eq!(tried, all.into());
-        // The joiner may also respond at its advertised port, if a router forwards it.
+        // The source IP with the advertised port is tried too, in case a router forwards that port.
         let forwarded = "203.0.113.9:4747";
         let (found, _) =
             run_dial_back(&parse_addresses(&[ADVERTISED]), SOURCE, &zone, &[(forwarded, 50)]).await;
@@ -271,7 +275,7 @@ mod tests {
             assert_eq!(found, Ok(kept), "{after_ms}");
             assert!(before.elapsed() <= Duration::from_millis(510));
         }
-        // An advertised address is not recorded twice, so there is no grace period.
+        // If the source address equals the advertised one, there is no extra address to wait for.
         let before = Instant::now();
         let (found, tried) =
             run_dial_back(&parse_addresses(&[ADVERTISED]), ADVERTISED, &zone, &[(ADVERTISED, 10)])

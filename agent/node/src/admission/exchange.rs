@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use crate::replica::WriteFailure;
 
-/// Timeout for an unauthenticated peer to send its request or read a refusal. Short, because slots
-/// are limited.
+/// Timeout for an unauthenticated peer to send its request or read a refusal. It is short because
+/// each such peer occupies one of a limited number of slots.
 const PREAUTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the joiner's next frame.
@@ -64,7 +64,8 @@ pub(super) async fn read_request(
 pub(super) async fn refuse(send: &mut SendStream, refusal: Refusal) -> Result<(), AdmissionError> {
     write(send, &MemberFrame::Refused(refusal)).await?;
     let _ = send.finish();
-    // The connection stays open until the joiner has the last frame.
+    // Wait until the joining node has received the refusal, so that closing the connection does not
+    // discard it.
     let _ = timeout(PREAUTH_TIMEOUT, send.stopped()).await;
     Ok(())
 }

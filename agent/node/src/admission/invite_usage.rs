@@ -60,8 +60,9 @@ impl<S: AdmissionTransport> Admitter<S> {
         let admitted = answers.iter().flat_map(|answer| &answer.admitted).copied();
         let mut used: BTreeSet<_> = admitted.filter(|id| *id != joiner).collect();
         check_uses_left(terms, used.len())?;
-        // Of two concurrent joiners, the lower id wins on every member. Its admission may still
-        // fail, so the other gets a retryable refusal instead of "used up".
+        // When nodes join concurrently, pending joins with a lower node id count as uses, so every
+        // member picks the same winner. The winner's join can still fail, so the loser gets a
+        // retryable refusal instead of "used up".
         used.extend(answers.iter().flat_map(|a| &a.pending).filter(|id| **id < joiner));
         check_uses_left(terms, used.len()).map_err(|_| {
             Refusal::Busy("other nodes are joining with the same Join Information right now".into())

@@ -46,7 +46,8 @@ const BUSY_FOR: Duration = Duration::from_secs(30);
 /// Range of the random retry delay in milliseconds, which keeps joiners from retrying in lockstep.
 const BUSY_WAIT_MS: std::ops::Range<u64> = 50..500;
 
-/// Number of redials of a seed that is at capacity, before trying the next seed.
+/// Maximum number of times that a seed member at capacity is dialled again before the next one is
+/// tried.
 const FULL_TRIES: usize = 8;
 
 /// Disk space in bytes reserved for the admission and the agent's own metadata.
@@ -55,12 +56,12 @@ const ADMISSION_RESERVE_BYTES: usize = 64 * 1024;
 /// Why joining failed. This node is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// No seed answers.
+    /// None of the seed members named in the token responds.
     #[error("no seed of the Join Information can be reached; tried for {}: {}", HumanDuration(*.after), .tried.join("; "))]
     Unreachable {
         /// Each address with its error.
         tried: Vec<String>,
-        /// How long it took.
+        /// The total time spent on the attempts.
         after: Duration,
     },
     /// A seed rejected this node.
@@ -77,8 +78,7 @@ pub enum JoinError {
     /// The seed sent a message that requires a newer version.
     #[error("the seed is of a newer version: {0}")]
     Newer(DecodeError),
-    /// The seed's data could not be stored. This node was not admitted, since it never reported
-    /// that it is ready.
+    /// The data received from the seed member could not be stored. This node has not been admitted.
     #[error("this node cannot keep what {seed} sent: {error}")]
     Disk {
         /// The seed.
@@ -114,7 +114,7 @@ impl JoinError {
     }
 }
 
-/// The result of a round in which no seed admitted this node.
+/// The result of trying every seed member once without being admitted.
 struct FailedJoinRound {
     /// The most informative error.
     error: JoinError,
@@ -140,9 +140,9 @@ struct SeedSession {
 /// The result of a successful join, to be written in one commit.
 #[derive(Debug)]
 pub struct Admission {
-    /// The replica, with everything merged.
+    /// The replica with the cluster's data and this node's admission.
     pub replica: Replica,
-    /// What to commit.
+    /// The storage writes that persist the replica.
     pub outputs: Outputs,
     /// The name of the admitting seed.
     pub seed: String,
@@ -151,17 +151,17 @@ pub struct Admission {
 /// A node that wants to join a cluster.
 #[derive(Debug, Clone)]
 pub struct Joiner {
-    /// Its key.
+    /// The joining node's key pair.
     pub key: Keypair,
     /// The requested node name.
     pub name: String,
-    /// Its advertised addresses.
+    /// The addresses that the joining node advertises.
     pub addresses: Vec<Address>,
-    /// Its version.
+    /// The version of the joining node's agent.
     pub version: String,
-    /// Whether it takes its name over from a member that is gone.
+    /// Whether to take over the name of an offline member, which is then removed.
     pub replace: bool,
-    /// The limits of its replica.
+    /// The size limits for the joining node's replica.
     pub limits: Limits,
     /// The store for the replica.
     pub store: Store,
@@ -171,7 +171,7 @@ pub struct Joiner {
     pub steps: JoinProgress,
 }
 
-/// Dials on the join protocol.
+/// Opens connections that use the join protocol.
 pub trait Dialler: Send + Sync {
     /// Connects to `node` at an IP address or name, and verifies its key.
     fn dial(
@@ -246,7 +246,7 @@ impl Joiner {
         self.try_seeds(invitation, dialler, ask).await.map_err(|declined| declined.error)
     }
 
-    /// Runs `ask` against each seed in order until one succeeds.
+    /// Runs `exchange` against each seed member in order until one succeeds.
     async fn try_seeds<T, F>(
         &self,
         invitation: &Invitation,
@@ -269,8 +269,8 @@ impl Joiner {
                 Ok(given) => return Ok(given),
                 Err(error) => error,
             };
-            // Try the next seed if the failure is specific to this seed or transient. A seed that
-            // belongs to another cluster has left this one or was removed.
+            // Give up unless the failure is specific to this seed or transient. A seed that now
+            // belongs to another cluster counts as seed-specific.
             if !error.is_seed_specific() {
                 return Err(FailedJoinRound { is_transient: false, error });
             }
@@ -350,7 +350,8 @@ impl Joiner {
         let Resync { mut replica, commit, .. } = nothing.resync_from(holdings, self.clock.now());
         let mut outputs = Outputs { commit, ..Outputs::default() };
         self.steps.record(JoinProgress::SETTINGS, outputs.commit.ops.len().to_string());
-        // An admission makes this node a member even if it then fails, so test the disk first.
+        // Test that the disk has enough space before reporting ready. Once admitted, this node
+        // counts as a member even if it cannot store the data.
         let tried = self.store.probe_write(replica.bytes() + ADMISSION_RESERVE_BYTES).await;
         tried.map_err(|error| JoinError::Disk { seed: seed.clone(), error })?;
         write(&mut send, &JoinerFrame::Ready).await?;
@@ -393,14 +394,15 @@ async fn dial_seed(
     tried: &mut Vec<String>,
 ) -> Option<Connection> {
     let dial = |address: Address| async move {
-        // A name gets more time, so that the dialler times out first and reports the resolved
-        // addresses.
+        // A host name gets a longer limit, so that the dialler's own timeout fires first. Its error
+        // lists the resolved addresses.
         let time_limit = if address.ip().is_some() { DIAL_TIMEOUT } else { 2 * DIAL_TIMEOUT };
         let mut full = 0..FULL_TRIES;
         let dialling = async {
             loop {
                 match dialler.dial(seed.node, address.clone()).await {
-                    // The seed's pre-authentication slots are full, but they turn over quickly.
+                    // The seed has no free handshake slot. Slots free up quickly, so retry after a
+                    // short wait.
                     Err(SeedDialError::Full) if full.next().is_some() => {
                         let wait = rand::rng().random_range(BUSY_WAIT_MS);
                         tokio::time::sleep(Duration::from_millis(wait)).await;
@@ -488,7 +490,8 @@ mod tests {
         assert!(!declined(clock_off()).merge(declined(elsewhere())).is_transient);
     }
 
-    /// A dialler that reports a full seed a few times, then no response.
+    /// A dialler that fails with "at capacity" a given number of times, and then with "no
+    /// response".
     struct FullFor(AtomicUsize);
 
     impl Dialler for FullFor {

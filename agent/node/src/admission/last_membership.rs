@@ -1,8 +1,8 @@
 //! Records how this node's last membership ended, for nodes that still consider it a member.
 //!
 //! If a node left or was removed while partitioned, other members keep dialling it. It responds
-//! with the signed change that ended its membership. The admissions that it wrote come before that
-//! change, because a member that knows of the end accepts no further admissions from this node.
+//! with the signed change that ended its membership. It sends the admissions that it wrote first,
+//! because members reject those once they know that its membership has ended.
 
 use peerage_cluster::roster::{Roster, admissions_by, departure_proof, member_path};
 use peerage_cluster::wire::{Refusal, RefusalCode, encode_proof};
@@ -12,7 +12,8 @@ use peerage_types::id::{DataCenterId, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-/// Maximum number of changes sent or examined in a proof or in evidence.
+/// Maximum number of signed changes that are sent or examined as proof that a membership exists or
+/// has ended.
 pub(crate) const PROOF_CHANGES_MAX: usize = 8;
 
 /// Maximum encoded size of the record.
@@ -21,13 +22,13 @@ const PAST_BYTES_MAX: usize = 64 * 1024;
 /// A record of an ended membership. It is kept on disk until the node rejoins the same cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastMembership {
-    /// The Data Center.
+    /// The id of the cluster that the node belonged to.
     pub datacenter: DataCenterId,
-    /// How it ended, as a phrase that follows the node's name:
+    /// How the membership ended, as a phrase that follows the node's name:
     /// `was removed from North by root on pve-1`.
     pub how: String,
-    /// The admissions that the node wrote, then the changes that ended its own membership; at most
-    /// `PROOF_CHANGES_MAX`.
+    /// Signed changes that prove the end of the membership: first the admissions of other nodes
+    /// that this node wrote, then its own leave or removal. At most `PROOF_CHANGES_MAX`.
     pub evidence: Vec<ByteBuf>,
 }
 
@@ -96,8 +97,8 @@ mod tests {
         write(replica, member, edit, wall_ms);
     }
 
-    /// The end comes last, because a node that has merged it accepts no further admissions by this
-    /// node.
+    /// The leave record must come last in the evidence. A node that has merged it rejects any
+    /// further admissions signed by the departed node.
     #[test]
     fn evidence_has_latest_admissions_then_the_end() {
         let datacenter = DataCenterId::founded(&key(1).node_id(), 1001);

@@ -1,5 +1,6 @@
-//! The join protocol. The seed admits the host (`admit`), and the host receives the cluster's data
-//! ([`join`]). [`last_membership`] records how a previous membership ended.
+//! The join protocol. An existing member, the seed, admits the joining host (`admit`). The host
+//! receives the cluster's data ([`join`]). [`last_membership`] records how a previous membership
+//! ended.
 
 mod admit;
 mod batch;

@@ -19,7 +19,8 @@ const PENDING_FOR: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct PendingAdmissions {
     invites: Mutex<BTreeMap<InviteId, BTreeMap<NodeId, Instant>>>,
-    /// The joiners being served here, with their address and number of connections.
+    /// The joining nodes that this node is serving, each with its address and number of
+    /// connections.
     served: Mutex<BTreeMap<NodeId, (SocketAddr, usize)>>,
     pub(super) batch: AdmissionBatch,
 }
@@ -39,8 +40,8 @@ impl PendingAdmissions {
         joiners.keys().filter(|node| **node != joiner).take(LISTED_MAX).copied().collect()
     }
 
-    /// Registers a joiner as being served. Returns `None` if a host with the same key, possibly a
-    /// clone, is being served from another address.
+    /// Registers a joining node as being served. Returns `None` if a host with the same key,
+    /// possibly a clone, is being served from another address.
     pub(super) fn try_serve(&self, joiner: NodeId, remote: SocketAddr) -> Option<ServingGuard<'_>> {
         let mut served = self.lock_served();
         let (first, times) = served.entry(joiner).or_insert((remote, 0));
@@ -97,7 +98,8 @@ impl Drop for PendingAdmissionGuard<'_> {
 mod tests {
     use super::*;
 
-    /// Otherwise two hosts with one key would both be admitted as the same member.
+    /// Two hosts with the same key must not be served concurrently, or both would be admitted as
+    /// the same member.
     #[test]
     fn only_one_host_per_key_is_served_at_a_time() {
         let (pending, joiner) = (PendingAdmissions::default(), NodeId([1; 32]));

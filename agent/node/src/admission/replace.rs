@@ -9,8 +9,8 @@ use super::admit::Admitter;
 use super::transport::{AdmissionTransport, Presence};
 
 impl<S: AdmissionTransport> Admitter<S> {
-    /// Rejects a joiner whose key belongs to a running member. A member may rejoin after a crash,
-    /// but if its agent is alive, the joiner is a clone.
+    /// Rejects a joining node whose key belongs to a running member. Rejoining after a crash is
+    /// allowed, but if the member's agent is alive, the joining node must be a clone.
     pub(super) async fn check_not_cloned(&self, joiner: NodeId) -> Result<(), Refusal> {
         let place = match joiner == self.me {
             true => Some("on the host that was asked".to_owned()),
@@ -20,8 +20,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         place.map_or(Ok(()), |place| Err(Refusal::Copy { name, place }))
     }
 
-    /// Checks that the member to be replaced is gone: it must not respond, and this node must not
-    /// be the partitioned one.
+    /// Checks that the member whose name is being taken over is offline. It must not respond, and
+    /// this node must reach enough other members to rule out being partitioned itself.
     pub(super) async fn check_gone(&self, judged: &ValidatedJoin) -> Result<(), Refusal> {
         let Some(holder) = judged.replaces else { return Ok(()) };
         let presence = match holder == self.me {

@@ -9,8 +9,8 @@ use quinn::Connection;
 use super::exchange::{AdmissionError, read_request, refuse, with_preauth_timeout};
 use super::last_membership::LastMembership;
 
-/// Rejects a joiner because this node is not in a cluster. If it used to be in the requested
-/// cluster, the refusal explains how that ended.
+/// Rejects a joining node because this node is not in a cluster. If this node was formerly in the
+/// requested cluster, the refusal explains how that membership ended.
 ///
 /// # Errors
 /// [`AdmissionError`].

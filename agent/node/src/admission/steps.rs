@@ -27,7 +27,8 @@ pub struct Step {
 }
 
 impl JoinProgress {
-    /// The first step: a seed has responded. It resets the progress made with earlier seeds.
+    /// The first step of a join: a seed member has responded. Recording it clears the steps from
+    /// earlier seeds.
     pub const REACHED: &'static str = "reached";
     /// The seed has accepted the request and dialled this node back.
     pub const WELCOME: &'static str = "welcome";

@@ -29,21 +29,21 @@ pub trait AdmissionTransport: Send + Sync + 'static {
     /// Returns this node's clock offset, if its clock is known to be wrong.
     fn clock_off(&self) -> Option<ClockOff>;
 
-    /// Describes where an agent with this member's key is running as that member. Returns `None` if
-    /// none responds.
+    /// Checks whether an agent with this member's key is currently running. Returns a description
+    /// of its location, or `None` if none responds.
     fn lives(&self, member: NodeId) -> impl Future<Output = Option<String>> + Send;
 
-    /// Checks whether a member is present, dialling it if there is no other evidence.
+    /// Checks whether a member is online, dialling it if its state is not already known.
     fn presence(&self, member: NodeId) -> impl Future<Output = Presence> + Send;
 }
 
-/// The presence of a member that a joiner wants to replace.
+/// Whether a member whose name a joining node wants to take over is still online.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Presence {
     /// The member is down and does not respond to a dial.
     Gone,
-    /// The member is absent but may return soon. Holds the reason.
+    /// The member does not respond but could return soon. Holds the reason for thinking so.
     Lately(String),
-    /// The member is present. Holds the evidence.
+    /// The member is online. Holds a description of how that is known.
     There(String),
 }

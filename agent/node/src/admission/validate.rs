@@ -62,9 +62,9 @@ impl AdmissionContext {
         seen: &[SocketAddr],
     ) -> Edits {
         let JoinAttempt { request, joiner, .. } = attempt;
-        // An existing member is admitted again, because it may have left without this node knowing,
-        // and the later record wins. It still counts only against the invitation with which it
-        // first joined.
+        // A node that is already a member gets a new admission record, because it could have left
+        // without this node knowing and the later record wins. It keeps its original invitation, so
+        // that no use of the new one is consumed.
         let member = roster.member(joiner).filter(|member| member.is_current());
         let invite = member.map_or(Some(judged.terms.invite), |member| member.invite);
         let at_ms = self.wall_ms;
@@ -77,8 +77,8 @@ impl AdmissionContext {
         }
         let edit = match &judged.replaces {
             Some(replaced) => {
-                // The joiner takes over the name only if its admission directly follows the
-                // removal.
+                // The removal must come directly before the admission, or the joining node would
+                // not get the replaced member's name.
                 edits.push((member_path(replaced), roster.removal(self.me, at_ms)));
                 Roster::in_place_of(replaced, edit)
             }
@@ -89,8 +89,9 @@ impl AdmissionContext {
     }
 }
 
-/// Returns the request's invitation if it is not recorded here. Its issuer may have disappeared
-/// with the only record, and all members need to know its use limit.
+/// Returns the request's invitation if the roster has no record of it, so that it can be recorded.
+/// That happens if the issuing node disappeared before replicating it. All members need the record
+/// to enforce the use limit.
 fn unrecorded_invitation(roster: &Roster, request: &JoinRequest) -> Option<Invitation> {
     let signature = request.terms_signature.as_slice().try_into().ok()?;
     let invitation = Invitation::verify(&request.terms, signature).ok()?;

@@ -24,11 +24,11 @@ pub use restore::ClusterRestorePlan;
 /// A parsed and verified backup.
 #[derive(Debug)]
 pub struct Backup {
-    /// The file.
+    /// The raw contents of the backup file.
     pub file: store::Backup,
     /// The cluster's replicated state.
     pub replica: Replica,
-    /// Its members.
+    /// The cluster's members at the time of the backup.
     pub roster: Arc<Roster>,
     /// The users and their permissions.
     pub access: Access,
@@ -37,10 +37,10 @@ pub struct Backup {
 /// Why a backup is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It cannot be read.
+    /// The backup cannot be read.
     #[error(transparent)]
     Unreadable(#[from] BackupReadError),
-    /// A part of it is damaged or missing.
+    /// Part of the backup is damaged or missing.
     #[error("the backup {} is damaged: {damage}", path.display())]
     Damaged {
         /// The file.
@@ -48,7 +48,7 @@ pub enum BackupError {
         /// What is damaged.
         damage: String,
     },
-    /// It contains no cluster data.
+    /// The backup contains no cluster data.
     #[error("{} holds nothing of a Data Center", .0.display())]
     Empty(PathBuf),
 }
@@ -75,7 +75,8 @@ impl Backup {
         if altered > 0 && file.damage.is_none() {
             file.damage = Some(format!("{altered} changes are not what their writers signed"));
         }
-        // Any key can read a replica, and nothing is written with this one.
+        // Loading a replica requires a key pair. A dummy one is enough, because nothing is signed
+        // here.
         let reader = Keypair::from_seed([0; 32]);
         let now = Now { mono: Duration::ZERO, wall_ms: 0 };
         let traces = RecoveredCluster::all(&file.image, &reader, now).into_iter();

@@ -15,13 +15,15 @@ use super::Backup;
 pub struct ClusterRestorePlan {
     /// The edits, one per document.
     pub edits: Vec<(Path, Edit)>,
-    /// Messages about the data that is omitted, other than members, invitations and tokens.
+    /// Messages that describe data that is not restored. Members, invitations and tokens are never
+    /// restored and are not listed.
     pub left_out: Vec<String>,
 }
 
 impl Backup {
-    /// Returns the current settings and permissions as edits for a new cluster whose only member is
-    /// this node. The node takes the place of the old member with its id, or else with its name.
+    /// Returns the backup's settings and permissions as edits for a new cluster whose only member
+    /// is this node. This node inherits the permissions of the old member with the same id, or else
+    /// with the same name.
     pub fn restore_plan(&self, me: NodeId, name: &str, touch: &AuditStamp) -> ClusterRestorePlan {
         let shown = |(path, document): (&Path, &Document)| {
             let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));

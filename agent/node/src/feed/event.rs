@@ -19,9 +19,9 @@ const FIELDS_LISTED_MAX: usize = 16;
 pub struct FeedEvent {
     /// The machine-readable event kind.
     pub kind: &'static str,
-    /// The name of the node that it is about.
+    /// The name of the node that the event is about.
     pub node: Option<String>,
-    /// A human-readable description, including the evidence.
+    /// A human-readable description of what happened and why.
     pub message: String,
     /// Details that depend on the kind.
     pub data: Value,
@@ -34,7 +34,8 @@ impl FeedEvent {
         OVERHEAD_BYTES + self.message.len()
     }
 
-    /// Creates an event about this node, or about a member as observed only by this node.
+    /// Creates an event without structured data, for something that only this node observed. `name`
+    /// is the node that it is about.
     pub fn local(kind: &'static str, name: &str, message: String) -> Self {
         Self { kind, node: Some(name.to_owned()), message, data: Value::Null }
     }
@@ -148,7 +149,8 @@ impl FeedEvent {
         Some(Self { kind: "access", node, message, data })
     }
 
-    /// Returns the event for an explicit approval of where the secrets of `path` go.
+    /// Creates the event for an administrator's approval of the destination to which the secrets of
+    /// the document `path` are sent.
     pub(crate) fn of_approval(change: &SignedChange, path: &Path, roster: &Roster) -> Self {
         let (who, on) = (&change.actor.who, roster.name_of(&change.dot.writer.node));
         let message =
@@ -157,7 +159,8 @@ impl FeedEvent {
         Self { kind: "secrets", node: Some(on), message, data }
     }
 
-    /// Creates the event for a trial that expired unconfirmed, so that its fields reverted.
+    /// Creates the event for a temporary change that was reverted because it was not confirmed in
+    /// time.
     pub fn of_ended_trial(trial: &SignedChange, roster: &Roster) -> Self {
         let on = roster.name_of(&trial.dot.writer.node);
         let fields = trial.touched_fields().map(|field| field.as_str()).take(FIELDS_LISTED_MAX);
@@ -170,7 +173,7 @@ impl FeedEvent {
         Self { kind: "settings", node: Some(on), message, data }
     }
 
-    /// Creates the event for a settings change that was written on the node named `on`.
+    /// Creates the event for a settings change that was written on the node with the given name.
     pub fn of_change(change: &SignedChange, on: String) -> Self {
         let who = &change.actor.who;
         let touched = change.set.keys().chain(&change.unset).map(|field| field.as_str());

@@ -1,5 +1,5 @@
-//! This node's event feed. Subscribers receive settings changes and other events once each, in the
-//! same order.
+//! This node's event feed. Every subscriber receives each settings change and event exactly once,
+//! and all subscribers see the same order.
 
 mod event;
 mod ring;

@@ -1,9 +1,9 @@
 //! An ordered, resumable event feed backed by a ring buffer.
 //!
 //! The ring keeps the latest items, so a subscriber that lost its connection can resume from a
-//! cursor of the form `boot-number`. If the next item is no longer in the ring, because the
-//! subscriber was slow or its cursor is from another boot, it gets a gap marker and continues with
-//! the oldest item.
+//! cursor. A cursor has the form `RUN-NUMBER`: the number of the agent's run and of the item. If
+//! the next item is no longer in the ring, because the subscriber was slow or the agent has
+//! restarted, the subscriber gets a gap marker and continues with the oldest item.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -18,7 +18,7 @@ const RING_MAX: usize = 4096;
 /// Maximum bytes in the ring. A single larger item is still kept.
 const RING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Size in bytes charged for a lazy item.
+/// The size assumed for a lazily built item when the ring's byte limit is applied.
 pub const LAZY_BYTES_MAX: usize = RING_BYTES_MAX / RING_MAX;
 
 /// Capacity of each subscriber's queue, which does not count towards the ring's limits.
@@ -27,7 +27,7 @@ const FOLLOWER_QUEUE_MAX: usize = 1;
 /// An item with its cursor and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FeedEntry<T> {
-    /// The cursor, `boot-number`.
+    /// The cursor: the number of the agent's run and the item's sequence number, such as `7-120`.
     pub id: String,
     /// The timestamp in Unix milliseconds.
     pub at_ms: u64,
@@ -67,8 +67,8 @@ pub enum FeedItem<T> {
 }
 
 impl<T> FeedItem<T> {
-    /// Creates an item that is built on first read. Neither `make` nor the item may exceed
-    /// [`LAZY_BYTES_MAX`].
+    /// Creates an item that is built on first read. Both the closure's captured data and the
+    /// resulting item must be at most [`LAZY_BYTES_MAX`] bytes.
     pub fn lazy(make: impl FnOnce() -> T + Send + 'static) -> Self {
         Self::Lazy(LazyLock::new(Box::new(make)))
     }
@@ -115,7 +115,8 @@ impl<T> Clone for Feed<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Feed<T> {
-    /// Creates an empty feed for one boot of the agent. `weight` estimates an item's size in bytes.
+    /// Creates an empty feed. `boot` identifies this run of the agent in cursors. `weight`
+    /// estimates an item's size in bytes.
     pub fn new(boot: u64, weight: fn(&T) -> usize) -> Self {
         let ring = Ring { next: 1, items: VecDeque::new(), bytes: 0 };
         Self { boot, weight, ring: Arc::new(Mutex::new(ring)), grown: watch::channel(0).0 }
@@ -132,7 +133,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         self.publish_all_lazy(items.into_iter().map(FeedItem::Made), at_ms);
     }
 
-    /// Like [`publish_all`](Self::publish_all), but the items may be lazy.
+    /// Publishes a batch like [`publish_all`](Self::publish_all), but also accepts items that are
+    /// built on first read.
     pub fn publish_all_lazy(&self, items: impl IntoIterator<Item = FeedItem<T>>, at_ms: u64) {
         let weight = |held: &FeedItem<T>| match held {
             FeedItem::Made(thing) => (self.weight)(thing),
@@ -187,8 +189,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
     }
 
     /// Subscribes to the items after the cursor `from`, or to all items in the ring if it is
-    /// `None`. With `go_on`, future items are delivered too. A subscriber that falls behind gets a
-    /// gap with the number of missed items and continues.
+    /// `None`. With `include_future`, future items are delivered too. A subscriber that falls
+    /// behind gets a gap with the number of missed items and continues.
     ///
     /// # Errors
     /// [`InvalidCursorError`] if `from` is not a valid cursor.
@@ -260,8 +262,9 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner).oldest()
     }
 
-    /// Calls `look` for each item after the [count](Self::count) `at`, and advances `at`. Returns
-    /// `false` if some items were already evicted. Holds the feed's lock meanwhile.
+    /// Calls `visit` for each item with a sequence number above `at`, and sets `at` to the latest
+    /// number. Returns `false` if some of those items were already evicted. The feed is locked
+    /// during the calls.
     pub fn catch_up(&self, at: &mut u64, mut look: impl FnMut(&T)) -> bool {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(at, ring.next - 1);
@@ -270,8 +273,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         ring.oldest() <= before + 1
     }
 
-    /// Returns the item or gap after the [count](Self::count) `at`, and advances `at`. Returns
-    /// `None` if there is nothing new.
+    /// Returns the item that follows sequence number `at`, or a gap if it was evicted, and advances
+    /// `at`. Returns `None` if there is nothing new.
     fn next_after(&self, at: &mut u64) -> Option<FeedMessage<T>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if *at + 1 >= ring.next {

@@ -1,4 +1,5 @@
-//! Keeps connections to the overlay's active view open, and closes other idle connections.
+//! Keeps connections open to the members that this node gossips with (its active view), and closes
+//! other idle connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use tracing::debug;
 use super::members::Members;
 use super::tasks::Tasks;
 
-/// Interval for checking the connections while the active view is unchanged.
+/// Interval for re-checking which connections should be open, when the set of gossip peers has not
+/// changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Dials the members of the active view and closes unneeded connections.
@@ -51,8 +53,8 @@ pub(super) async fn keep_connections(members: Members, mesh: Mesh, tasks: Tasks)
     }
 }
 
-/// Returns the open connections with their idle times. `used` holds each connection's frame count
-/// and the time of its last change.
+/// Returns the open connections with their idle times. `activity` carries state between calls: each
+/// connection's frame count and when it last changed.
 fn open_connections(
     mesh: &Mesh,
     used: &mut BTreeMap<NodeId, (u64, Instant)>,

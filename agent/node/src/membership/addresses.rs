@@ -13,12 +13,11 @@ use super::members::Members;
 use super::node_meta::NodeMetaHandle;
 use crate::replica::ReplicaHandle;
 
-/// Interval for re-checking this node's roster record. An earlier write may have failed, or a clone
-/// may have written its own addresses before it was rejected.
+/// Interval for re-checking the addresses in this node's roster record. They can be wrong if an
+/// earlier write failed, or if a clone of this node wrote its own.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Publishes this node's addresses at startup, since they may have changed while it was down, and
-/// after every change.
+/// Publishes this node's addresses at startup and after every change.
 pub(super) async fn publish_addresses(
     mut addresses: watch::Receiver<Vec<Address>>,
     members: Members,
@@ -43,8 +42,9 @@ pub(super) async fn publish_addresses(
     }
 }
 
-/// Whether the host has only loopback addresses while its roster record has others, as just after
-/// boot. The recorded addresses are then kept, since no other host can use a loopback address.
+/// Returns whether the host has only loopback addresses while its roster record has others, as
+/// happens just after the host boots. The recorded addresses are then kept, since no other host can
+/// use a loopback address.
 fn has_no_network(members: &Members, addresses: &[Address]) -> bool {
     let alone = |addresses: &[Address]| addresses.iter().all(Address::is_loopback);
     let roster = members.roster();

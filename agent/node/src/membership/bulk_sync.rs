@@ -35,7 +35,8 @@ pub(super) async fn sync_large_commits(
             tasks.spawn(async move {
                 while take_due(&under_way, peer) {
                     let Ok(_place) = session_slots.acquire().await else { return };
-                    // The digest exchange repairs a failed session.
+                    // Errors are ignored, because periodic anti-entropy repairs whatever a failed
+                    // session missed.
                     let _ = sessions.synchronise(peer).await;
                 }
             });
@@ -45,8 +46,8 @@ pub(super) async fn sync_large_commits(
 
 type PendingSyncs = Mutex<BTreeMap<NodeId, bool>>;
 
-/// Returns whether a member needs a session, and clears its flag. If it needs none, removes it from
-/// the map.
+/// Returns whether `peer` needs another sync session, and clears its flag. If it needs none,
+/// removes it from the map.
 fn take_due(due: &PendingSyncs, peer: NodeId) -> bool {
     let mut due = locked(due);
     match due.get_mut(&peer) {

@@ -31,21 +31,21 @@ use crate::replica::ReplicaHandle;
 /// Interval for querying a few peers' clocks.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(100);
 
-/// Number of peers queried per interval, and after a step of the local clock.
+/// Number of peers whose clocks are queried per interval.
 const SAMPLE_PEERS: usize = 3;
 const SAMPLE_PEERS_AFTER_STEP: usize = 5;
 
 /// Timeout for a peer's response. A slow response would be imprecise anyway.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval for detecting steps of the local clock, and the smallest step detected.
+/// Interval for checking whether the local wall clock was stepped.
 const STEP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_MIN_MS: u64 = 300;
 
 /// Capacity of the sample queue. Dropped samples are taken again later.
 const MEASUREMENTS_MAX: usize = 64;
 
-/// The hint for a wrong clock.
+/// The advice shown to the operator when this node's clock is wrong.
 pub const CLOCK_HINT: &str = "set the clock of this host: `timedatectl set-ntp true`, or \
                               `chronyc makestep`; nothing else needs to be done";
 
@@ -84,9 +84,11 @@ impl ClockSkewStatus {
 struct Measurements {
     /// How far each peer's clock is ahead of this node's.
     ahead_ms: Vec<(NodeId, i64)>,
-    /// The number of local clock steps before these samples were taken.
+    /// How often the local clock had been stepped when these samples were taken. Samples from
+    /// before a later step are discarded.
     era: u64,
-    /// Whether these are all responses of a query round, to be evaluated together.
+    /// Whether these samples are the complete result of querying peers, and so are evaluated at
+    /// once.
     is_round: bool,
 }
 
@@ -120,7 +122,8 @@ pub(super) struct ClockSkewMonitor {
     clock: Clock,
     skew: Skew,
     era: u64,
-    /// The peers without a reliable sample. Bounded by the roster.
+    /// The peers whose last clock sample could have been distorted by network delay. They are
+    /// queried on the next tick.
     unsure: BTreeSet<NodeId>,
     listeners: ClockStatusSinks,
     tasks: Tasks,
@@ -197,8 +200,8 @@ impl ClockSkewMonitor {
                         let asked = peers.sample(&mut rand::rng(), if was_set { SAMPLE_PEERS_AFTER_STEP } else { SAMPLE_PEERS });
                         self.query_peers(asked.map(|status| status.peer).collect());
                     }
-                    // Samples from peers' queries arrive one at a time, so evaluate them once per
-                    // tick, or when the unsure peers have responded.
+                    // Evaluate the samples once per tick. If some could have been distorted by
+                    // delay, query those peers first; their responses trigger the evaluation.
                     match std::mem::take(&mut self.unsure) {
                         unsure if unsure.is_empty() => self.evaluate(),
                         unsure => self.query_peers(unsure.into_iter().collect()),
@@ -208,9 +211,9 @@ impl ClockSkewMonitor {
         }
     }
 
-    /// Records a clock offset from a peer's hello or query. If the message was delayed, queries the
-    /// peer instead. If it may have been delayed, defers the query to the next tick, so that many
-    /// messages cause only one query.
+    /// Records a clock offset taken from a peer's hello or query. If there is none because the
+    /// message was delayed, queries the peer at once. If the offset could be caused by delay,
+    /// queries the peer on the next tick, so that many messages cause only one query.
     fn on_passive_sample(&mut self, peer: NodeId, ahead_ms: Option<i64>) {
         match ahead_ms {
             Some(ahead_ms) if may_be_delay(ahead_ms) => _ = self.unsure.insert(peer),
@@ -227,7 +230,8 @@ impl ClockSkewMonitor {
     fn evaluate(&mut self) {
         let level = self.skew.update_level(&self.members.borrow(), self.clock.now().mono);
         let before = *self.listeners.status.borrow();
-        // Without a new estimate, keep the one that caused the current level.
+        // If there is no new estimate, keep the previous one, so that an active warning can still
+        // show the offset.
         let stale = before.estimate.filter(|_| level != Level::Good);
         let now = ClockSkewStatus { estimate: self.skew.estimate().or(stale), level };
         if now != before {
@@ -291,7 +295,8 @@ async fn query_clock(mesh: &Mesh, peer: NodeId, clock: Clock) -> Option<i64> {
     Some(ahead_ms(theirs, asked.wall_ms, took / 2))
 }
 
-/// Returns how far `theirs` is ahead of our clock, given that it was read `later`.
+/// Returns how far the peer's clock reading is ahead of `ours_ms`, in milliseconds. `later` is how
+/// long after ours the peer's clock was read.
 fn ahead_ms(theirs: ClockReading, ours_ms: u64, later: Duration) -> i64 {
     let ahead = i128::from(theirs.wall_ms) - i128::from(ours_ms) - later.as_millis() as i128;
     ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64

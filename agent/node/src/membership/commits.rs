@@ -14,8 +14,8 @@ use crate::feed::{Feed, FeedEvent, FeedItem, LAZY_BYTES_MAX};
 use crate::replica::sync::Pusher;
 use crate::replica::{Outlet, Views};
 
-/// Maximum bytes of settings pushed per commit. More would fill the queue of a peer that is slower
-/// than the disk.
+/// Maximum size of the settings changes that are pushed to peers for one commit, in bytes. A larger
+/// push could overflow the queue of a slow peer.
 const PUSH_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum number of changes per commit that get individual events. Larger commits are summarized.
@@ -38,8 +38,8 @@ impl Outlet for CommitPublisher {
         if settings().map(|change| change.size_bytes()).sum::<usize>() <= PUSH_BYTES_MAX {
             return self.pusher.push(changes, receipt, gc_watermark);
         }
-        // Leave the settings to sync sessions, which run at each peer's pace. Roster changes and
-        // other reserved paths are still pushed immediately.
+        // The commit is too large to push, so its settings are left to sync sessions, which run at
+        // each peer's pace. Roster changes and other internal records are still pushed immediately.
         let records = changes.iter().filter(|change| change.path.is_reserved());
         self.pusher.push(&records.cloned().collect::<Vec<_>>(), receipt, gc_watermark);
         self.large.notify_one();
@@ -52,7 +52,8 @@ impl Outlet for CommitPublisher {
         let rights = changes.iter().filter(|change| Access::is_access_path(&change.path));
         let rights = rights.filter_map(|c| FeedEvent::of_access(c, &views.access, &views.roster));
         self.events.publish_all(rights.collect::<Vec<_>>(), at_ms);
-        // An explicit approval changes no document, so its consumers need a signal of their own.
+        // Approving a destination for secrets changes no settings document, so it is published
+        // separately for subscribers to notice it.
         for change in changes {
             let Some(path) = approval::approved_by(change) else { continue };
             self.events.publish(FeedEvent::of_approval(change, &path, &views.roster), at_ms);
@@ -81,8 +82,8 @@ impl Outlet for CommitPublisher {
     }
 }
 
-/// Returns the settings events for changes written by one node. Most nodes have no readers, so
-/// events for small changes are formatted lazily.
+/// Returns the feed events for settings changes written by one node. Events for small changes are
+/// formatted lazily, because on most nodes they are never read.
 fn settings_events(
     changes: &[SignedChange],
     roster: &Roster,

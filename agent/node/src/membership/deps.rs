@@ -24,9 +24,9 @@ use crate::notices::Notices;
 pub struct MembershipDeps<D> {
     /// This node's key.
     pub key: Keypair,
-    /// The agent's boot number.
+    /// The number of this run of the agent. It increases with each start.
     pub boot: u64,
-    /// Distinguishes this boot from that of another host with the same key.
+    /// An id that distinguishes this agent process from one on another host that has the same key.
     pub instance: u64,
     /// The machine fingerprint, if known.
     pub machine: Option<Vec<u8>>,
@@ -34,7 +34,7 @@ pub struct MembershipDeps<D> {
     pub version: String,
     /// A watch channel of this node's addresses, best first.
     pub addresses: watch::Receiver<Vec<Address>>,
-    /// Maximum size of the active view.
+    /// Maximum number of members that this node keeps connections to.
     pub connections: usize,
     /// The clock.
     pub clock: Clock,
@@ -44,7 +44,7 @@ pub struct MembershipDeps<D> {
     pub network: NetworkStateFn,
     /// The replica, as loaded from disk.
     pub replica: Replica,
-    /// The disk.
+    /// The storage that persists the replica.
     pub disk: Arc<D>,
     /// The mesh.
     pub mesh: Mesh,
@@ -56,7 +56,8 @@ pub struct MembershipDeps<D> {
     pub happenings: Feed<FeedEvent>,
     /// This node's notices: conditions that need an operator.
     pub notices: Notices,
-    /// Receives a message when this node is no longer a member or its disk has failed.
+    /// The channel on which the membership reports that this node is no longer a member or that its
+    /// disk has failed.
     pub ended: mpsc::Sender<MembershipEnd>,
 }
 

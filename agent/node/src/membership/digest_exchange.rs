@@ -32,15 +32,16 @@ const SESSIONS_BEGUN_MAX: usize = 4;
 /// Replicated Database Maintenance", 1987, section 1.3).
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 
-/// Number of times that a changed digest is sent.
+/// Number of gossip rounds in which this node sends its digest after it has changed.
 const DIGEST_SENDS: u32 = 3;
 
-/// Minimum interval between replies to a matching digest. A reply looks like any other digest, so
-/// this must exceed any round trip.
+/// Minimum interval between replies to a matching digest. It must exceed any round trip, because a
+/// reply is itself a digest and two nodes would otherwise reply to each other forever.
 const REPLY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// One in this many rounds, about every ten minutes, starts a session regardless of digests. An
-/// equivocating member can craft changes with matching digests, which only a session detects.
+/// One in this many gossip rounds, about every ten minutes, starts a sync session even if the
+/// digests match. A malicious member can make different changes produce the same digest, and only a
+/// session detects that.
 const FORCED_SYNC_ONE_IN: u32 = 256;
 
 /// Minimum interval between digest updates in the node metadata.
@@ -102,8 +103,8 @@ pub(super) async fn compare_digests(
                 let ours = sessions.digest();
                 if sessions.compare_digest(peer, &theirs).await {
                     differences.record_match(started.elapsed(), Some(peer));
-                    // The peer may be waiting for a match, and this node would not send its digest
-                    // otherwise.
+                    // Reply with our own digest, because the peer could be waiting for a match and
+                    // this node has no other reason to send one.
                     if sends_left == 0 && answered.is_none_or(|at| at.elapsed() >= REPLY_INTERVAL) {
                         answered = Some(Instant::now());
                         send_digest(peer);
@@ -148,7 +149,8 @@ pub(super) async fn compare_digests(
     }
 }
 
-/// Spawns a session with a member if a slot is free. A hanging member occupies only its own slot.
+/// Spawns a sync session with a member if a slot is free. A session that hangs blocks only its own
+/// slot.
 fn try_start_session(
     peer: NodeId,
     sessions: &Sessions,

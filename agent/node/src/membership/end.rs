@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use peerage_cluster::roster::MembershipState;
 
-/// A membership's request to its node to end it.
+/// The reason why this node's membership has to end.
 #[derive(Debug, Clone)]
 pub enum MembershipEnd {
     /// The roster says that the node was removed or has left.
@@ -13,7 +13,7 @@ pub enum MembershipEnd {
     Twin {
         /// The member that reported the duplicate identity.
         by: String,
-        /// Its message.
+        /// That member's explanation.
         cause: String,
     },
     /// The disk has failed permanently.

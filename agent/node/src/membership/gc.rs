@@ -38,10 +38,11 @@ use crate::replica::ReplicaHandle;
 /// messages every member.
 const GC_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Retry backoff after a full GC has been requested.
+/// Backoff for retrying a full garbage collection until all members agree.
 const FULL_GC_RETRY: Backoff = Backoff::new(Duration::from_secs(5), GC_INTERVAL);
 
-/// Minimum age of a change in a proposal, so that it has reached all members.
+/// Delay before a GC round is proposed, so that the changes that it covers have time to reach all
+/// members.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
 
 /// Timeout for a member's response.
@@ -50,11 +51,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent requests.
 const CONCURRENT_REQUESTS: usize = 32;
 
-/// Maximum number of proposals per round. A proposal is repeated if it would close a writer that a
-/// member still uses.
+/// Maximum number of proposals per GC round. A proposal is revised and repeated if it would retire
+/// a writer id that a member still uses.
 const TRIES: usize = 4;
 
-/// How long a member may be offline before a notice warns that GC is blocked.
+/// Time for which a member can be offline before a notice warns that it blocks garbage collection.
 const AWAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The result of a GC round.
@@ -62,7 +63,7 @@ const AWAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 enum GcRoundOutcome {
     /// There is nothing to collect.
     Nothing,
-    /// All members agreed. There may be more to collect.
+    /// All members agreed to the proposal. Another round might collect more.
     Agreed,
     /// The members are not in sync yet.
     NotYet,
@@ -124,7 +125,7 @@ impl GcCoordinator {
         }
     }
 
-    /// Whether it is this node's turn to propose.
+    /// Returns whether it is this node's turn to propose a GC round.
     fn is_proposer(&self, others: &BTreeSet<NodeId>, every: Duration) -> bool {
         let turn = self.clock.now().wall_ms / every.as_millis() as u64;
         let turn = turn.wrapping_add(self.replica.progress().borrow().cuts);
@@ -200,8 +201,9 @@ impl GcCoordinator {
         GcRoundOutcome::NotYet
     }
 
-    /// Collects the acknowledgements of all members, including this node. If the only objections
-    /// are about writers that are still in use, the error holds those writers.
+    /// Collects the acknowledgements of a GC proposal from all members, including this node. If
+    /// members reject it only because they still use writer ids that it would retire, the error
+    /// holds those ids.
     async fn collect_acks(
         &self,
         members: &Membership,
@@ -237,7 +239,8 @@ impl GcCoordinator {
         if writing.is_empty() { Ok(consents) } else { Err(Some(writing)) }
     }
 
-    /// Broadcasts the agreement. Members that miss it learn of it in their next session.
+    /// Sends the agreed GC certificate to all members. Members that miss it receive it in their
+    /// next sync session.
     async fn broadcast_agreement(&self, members: &Membership, agreed: GcCertificate) {
         let request = GcRequest::Add(agreed).encode();
         let requests = stream::iter(self.others(members))
@@ -305,7 +308,8 @@ async fn handle_gc_request(
         GcRequest::Agree(proposal) if proposal.members != gc_membership(roster).fingerprint() => {
             GcResponse::No(GcRejection::Members)
         }
-        // A leaving node may hold the only copy of some changes.
+        // This node is leaving and refuses to agree, because it could hold the only copy of some
+        // changes.
         GcRequest::Agree(_) if replica.is_closed() => GcResponse::No(GcRejection::Members),
         GcRequest::Agree(proposal) => replica
             .ack_gc_proposal(proposal)
@@ -322,7 +326,8 @@ async fn handle_gc_request(
     })
 }
 
-/// Returns the members that must agree, and the ex-members.
+/// Groups the roster for a GC round: current members, which must all agree, removed members that
+/// can still contest their removal, and former members.
 fn gc_membership(roster: &Roster) -> Membership {
     let mut membership = Membership::default();
     for member in roster.all() {

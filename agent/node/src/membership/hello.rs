@@ -9,11 +9,12 @@ use tokio::sync::watch;
 use crate::admission::last_membership::PROOF_CHANGES_MAX;
 use crate::replica::ReplicaHandle;
 
-/// Maximum length of the admission chain in a hello. One slot is left for an objection to a
-/// removal.
+/// Maximum number of admission records that a hello carries as proof of membership. It is one below
+/// the limit, to leave space for this node's objection to a pending removal.
 const PROOF_LINKS: usize = PROOF_CHANGES_MAX - 1;
 
-/// A member's hello, kept up to date with the roster and its addresses.
+/// The hello message that this node sends on new connections, kept up to date with the roster and
+/// its addresses.
 #[derive(Clone)]
 pub(super) struct HelloState {
     me: NodeId,
@@ -34,8 +35,8 @@ impl HelloState {
         Hello { digest: Some(digest), ..self.hello.borrow().clone() }
     }
 
-    /// Updates the name and the proof from the roster, including any objection to a pending
-    /// removal.
+    /// Updates the node name and the membership proof in the hello from the roster. The proof
+    /// includes this node's objection to a pending removal, if there is one.
     pub(super) async fn refresh(&self) {
         let me = self.me;
         let roster = self.replica.views().borrow().roster.clone();

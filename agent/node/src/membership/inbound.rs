@@ -17,26 +17,26 @@ use crate::admission::{PendingAdmissions, serve_uses_query};
 use crate::replica::sync::SyncError;
 use crate::replica::{ReplicaHandle, WriteFailure};
 
-/// Maximum number of concurrent inbound sessions, in total and per member. A member may have two,
-/// since the first may belong to a dead connection.
+/// Maximum number of inbound sync sessions that are served concurrently.
 const SESSIONS_SERVED_MAX: usize = 16;
 const SESSIONS_EACH_MAX: usize = 2;
 
-/// A mesh queue that successive memberships take turns to lock.
+/// A queue of incoming mesh traffic. It is shared so that it outlives a membership; the current
+/// membership's task holds the lock.
 pub type SharedReceiver<T> = Arc<Mutex<mpsc::Receiver<T>>>;
 
 /// The mesh's queues of incoming traffic from members.
 #[derive(Clone)]
 pub struct Inbound {
-    /// For the failure detector.
+    /// Datagrams for the failure detector.
     pub datagrams: SharedReceiver<Datagram>,
-    /// For the node metadata task.
+    /// Node metadata messages from other members.
     pub vitals: SharedReceiver<Message>,
     /// The digests of other members.
     pub digests: SharedReceiver<Message>,
-    /// For the replica.
+    /// Changes that other members push to the replica.
     pub frames: SharedReceiver<Frame>,
-    /// For anti-entropy.
+    /// Anti-entropy sessions that other members open.
     pub sessions: SharedReceiver<Session>,
     /// Queries about the use count of invitations.
     pub questions: SharedReceiver<Session>,
@@ -75,10 +75,11 @@ pub(super) async fn receive_pushes(
     tasks: Tasks,
 ) {
     let mut frames = frames.lock().await;
-    // Permits are per peer and are held while a frame waits for the sync limiter, so no frame waits
-    // for another peer's.
+    // Each frame carries a permit from its sender's own limit, held until it is processed. A slow
+    // frame therefore delays only frames from the same peer.
     while let Some(Frame { from, bytes, place: permit }) = frames.recv().await {
-        // A just-removed peer is about to be disconnected, but may still object until then.
+        // Pushes are also accepted from a peer that was just removed, as long as it can still
+        // contest its removal.
         let has_say = |peer: &Member| peer.is_current() || peer.can_refute();
         if !members.roster().member(&from).is_some_and(has_say) {
             continue;
@@ -120,8 +121,8 @@ pub(super) async fn serve_sessions(
             continue;
         };
         if replica.is_closed() {
-            // A closed replica means that this node is leaving. Run no more sessions, or the peer
-            // might rely on this node's copy.
+            // A closed replica means that this node is leaving. The session is dropped, so that the
+            // peer does not count on this node to keep a copy of its changes.
             continue;
         }
         let (sessions, session_slots) = (sessions.clone(), session_slots.clone());

@@ -1,4 +1,5 @@
-//! Detects whether this node may be partitioned from the others; see [`peerage_swim::isolation`].
+//! Detects whether this node appears to be partitioned from the others; see
+//! [`peerage_swim::isolation`].
 
 use std::time::Duration;
 
@@ -21,8 +22,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for probing a suspect member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Detects isolation from the members' liveness and, if some are missing, the state of the host's
-/// interfaces.
+/// Detects whether this node is cut off from the cluster. It looks at the members' liveness and, if
+/// some are unreachable, at the host's network interfaces.
 #[derive(Clone)]
 pub struct IsolationDetector {
     members: Members,
@@ -41,14 +42,14 @@ impl IsolationDetector {
         Self { members, mesh, hello_state, network }
     }
 
-    /// Returns which members this node reaches, and whether it may be isolated.
+    /// Returns which members this node reaches, and whether it appears to be isolated.
     pub fn connectivity(&self) -> Connectivity {
         let standings = self.members.statuses();
         Connectivity::of(standings.values(), &self.network(&standings))
     }
 
-    /// Like [`Self::connectivity`], but probes the suspect members first, since a slow host suspects live
-    /// ones.
+    /// Like [`Self::connectivity`], but first probes the members that are suspected to be down,
+    /// because an overloaded host wrongly suspects live ones.
     pub async fn probe_connectivity(&self) -> Connectivity {
         let mut standings = self.members.statuses().as_ref().clone();
         let suspects = standings.iter().filter(|(_, standing)| standing.state == State::Suspect);
@@ -65,11 +66,12 @@ impl IsolationDetector {
         Connectivity::of(standings.values(), &self.network(&standings))
     }
 
-    /// Returns the state of the host's network, or [`Network::Unknown`] if there is no reason to
-    /// check.
+    /// Returns the state of the host's network interfaces. Returns [`Network::Unknown`] without
+    /// checking if all members are alive or this node uses only loopback.
     fn network(&self, standings: &MemberStatuses) -> Network {
         let is_missed = standings.values().any(|standing| standing.state != State::Alive);
-        // Agents that announce only loopback addresses need no network card.
+        // The interfaces are not checked if this node advertises only loopback addresses, because
+        // it then does not depend on them.
         if is_missed && self.hello_state.has_external_address() {
             (self.network)()
         } else {
@@ -78,7 +80,7 @@ impl IsolationDetector {
     }
 }
 
-/// Maintains a notice while this node may be isolated.
+/// Shows a notice to the operator for as long as this node appears to be isolated.
 pub(super) async fn update_isolation_notice(detector: IsolationDetector, notices: Notices) {
     let mut standings = detector.members.watch_statuses();
     loop {

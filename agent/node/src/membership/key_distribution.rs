@@ -1,5 +1,5 @@
-//! Publishes this node's sealing key, and distributes the encryption keys for secrets to members
-//! that lack them.
+//! Distributes the keys that encrypt secrets. Each node publishes a public key (its sealing key),
+//! and members that have an encryption key wrap it for members that lack it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,17 +15,18 @@ use tracing::{debug, warn};
 use super::members::Members;
 use crate::replica::{ReplicaHandle, TransactionError, Views};
 
-/// Stagger between the holders of a key, so that usually only the first one shares it.
+/// Delay between the turns of the members that can share a missing key, so that usually only the
+/// first one does.
 const HOLDER_STAGGER: Duration = Duration::from_millis(700);
 
-/// Interval for checking when nothing has changed.
+/// Interval for checking for missing keys when the roster has not changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Delay after a failed write.
+/// Delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(5);
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// Maximum number of keys wrapped per batch.
+/// Maximum number of keys that are encrypted for other members in one batch.
 const WRAPPED_AT_ONCE: usize = 64;
 
 /// Distributes keys until the membership ends.
@@ -58,8 +59,9 @@ pub(super) async fn share_keys(members: Members, replica: ReplicaHandle) {
     }
 }
 
-/// Writes this node's sealing key to its roster record, unless it is already there or no secrets
-/// are in use. Returns whether it was written, or an error if the write failed.
+/// Writes the public key with which this node receives secrets to its roster record. Does nothing
+/// if it is already there or no secrets are in use. Returns whether it was written, or an error if
+/// the write failed.
 async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()> {
     let me = members.me;
     let decide = move |replica: &Replica, views: &Views| {
@@ -72,7 +74,8 @@ async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()>
     };
     match replica.transact(Actor::agent(), false, decide).await {
         Err(TransactionError::Failed(error)) => {
-            // Disk and clock problems already have their own notices.
+            // Logged only at debug level, because disk and clock problems already raise their own
+            // notices.
             debug!(%error, "this node's key for secrets is not published yet");
             Err(())
         }
@@ -80,8 +83,8 @@ async fn publish(members: &Members, replica: &ReplicaHandle) -> Result<bool, ()>
     }
 }
 
-/// Shares the missing keys for which it is this node's turn. Returns the delay until the next
-/// check.
+/// Shares encryption keys with the members that lack them, once it is this node's turn among the
+/// key's holders. Returns the delay until the next check.
 async fn share_due_keys(
     members: &Members,
     replica: &ReplicaHandle,
@@ -121,7 +124,8 @@ async fn share_due_keys(
     next.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL)
 }
 
-/// Wraps keys for members and writes them, one write per epoch. Returns whether all succeeded.
+/// Encrypts keys for the members that lack them and writes the results, one write per key
+/// generation. Returns whether all succeeded.
 async fn write_wrapped_keys(
     members: &Members,
     replica: &ReplicaHandle,

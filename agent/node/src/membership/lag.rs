@@ -13,7 +13,8 @@ use super::members::Members;
 use super::node_meta::{AllNodeMeta, NodeMetaHandle};
 use crate::replica::ReplicaHandle;
 
-/// Interval for comparing digests, and so the resolution of the times.
+/// Interval for comparing the members' digests with ours. It is also the precision of the reported
+/// out-of-sync times.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maps each out-of-sync member to when its digest began to differ, in Unix milliseconds by this
@@ -42,7 +43,7 @@ impl LagTracker {
             looks.tick().await;
             let (all, own) =
                 (node_meta.all().borrow().clone(), replica.progress().borrow().digest.clone());
-            // Neither the members' metadata nor our digest has changed.
+            // Skip the comparison if neither the members' metadata nor our digest has changed.
             if Arc::ptr_eq(&all, &seen) && seen_own.as_ref() == Some(&own) {
                 continue;
             }

@@ -89,8 +89,9 @@ pub struct LivenessHandle {
 }
 
 impl LivenessHandle {
-    /// Starts the task, which publishes the active view to `kept`. The times in [`MemberStatus`] are
-    /// from `clock`. `inbox` should have a capacity of [`INBOX_LEN`].
+    /// Starts the failure detector task. It publishes the members to stay connected with to
+    /// `active_view`. The times in [`MemberStatus`] are from `clock`. `inbox` should have a
+    /// capacity of [`INBOX_LEN`].
     pub fn spawn(
         key: Keypair,
         core: Liveness,
@@ -140,7 +141,8 @@ impl LivenessHandle {
         self.standings.clone()
     }
 
-    /// Returns a watch channel of the factor by which this host is running slow, from 1 to 9.
+    /// Returns a watch channel of this host's overload factor, from 1 (not overloaded) to 9.
+    /// Timeouts are multiplied by it.
     pub fn local_health_multiplier(&self) -> watch::Receiver<u32> {
         self.health.clone()
     }
@@ -188,7 +190,8 @@ struct LivenessTask<D> {
     kept: watch::Sender<ActiveView>,
     short_digest: Arc<AtomicU32>,
     differing: watch::Sender<Option<NodeId>>,
-    /// The recipient of the last heartbeat, and its ACK count before that.
+    /// The recipient of the last heartbeat, and the number of ACKs received from it before that
+    /// heartbeat was sent.
     heartbeat: Option<(NodeId, u64)>,
     key: Keypair,
     clock: Clock,
@@ -197,9 +200,10 @@ struct LivenessTask<D> {
     health: watch::Sender<u32>,
     events: broadcast::Sender<Arc<LivenessEvent>>,
     published: Instant,
-    /// Whether a datagram was received since `published`.
+    /// Whether a datagram has been received since the statuses were last published.
     unpublished: bool,
-    /// Events since `published`. They are sent after the statuses have been published.
+    /// The events that occurred since the statuses were last published. They are sent after the
+    /// next publication.
     pending_events: Vec<LivenessEvent>,
 }
 
@@ -214,8 +218,8 @@ impl<D: Datagrams> LivenessTask<D> {
         let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
             let deadline = self.core.next_deadline().map(|deadline| self.clock.zero() + deadline);
-            // Handle datagrams before timers: after a local stall, the responses of members that
-            // would be suspected are waiting in the inbox.
+            // Datagrams are handled before timers. After this host stalls, responses are waiting in
+            // the inbox, and their senders would otherwise be suspected wrongly.
             tokio::select! {
                 biased;
                 command = commands.recv() => match command {
@@ -270,7 +274,8 @@ impl<D: Datagrams> LivenessTask<D> {
             if *self.kept.borrow() != *self.core.active_view() {
                 self.kept.send_replace(self.core.active_view().clone());
             }
-            // Publish once per batch, since the status map is as large as the roster.
+            // The statuses are published at most once per batch, because that copies a map as large
+            // as the roster.
             if !self.pending_events.is_empty()
                 || (self.unpublished && self.published.elapsed() >= REFRESH)
             {
@@ -324,7 +329,7 @@ impl<D: Datagrams> LivenessTask<D> {
         self.published = Instant::now();
         self.unpublished = false;
         for event in self.pending_events.drain(..) {
-            // There may be no subscribers.
+            // Sending fails only if there are no subscribers, which is fine.
             let _ = self.events.send(Arc::new(event));
         }
     }
@@ -388,7 +393,7 @@ mod tests {
         ((0..of).map(|node| start(node, 1, of, &inboxes)).collect(), inboxes)
     }
 
-    /// Waits at most `bound` until `node` sees `about` in `state`.
+    /// Waits until `node` sees the member `about` in `state`. Panics after `time_limit`.
     async fn wait_for_state(
         node: &Node,
         about: NodeId,
@@ -441,7 +446,8 @@ mod tests {
         }
     }
 
-    /// A node gets such a boot number after a member has forged the largest accepted one for it.
+    /// The limit on accepted restart counters (`boot`) must grow over time. If a member forges the
+    /// largest accepted value for a node, that node has to exceed it on its next start.
     #[tokio::test(start_paused = true)]
     async fn accepted_boot_number_limit_grows_with_time() {
         let inboxes = Inboxes::default();

@@ -38,7 +38,7 @@ impl Members {
         self.kept.borrow().clone()
     }
 
-    /// Returns a watch channel of the active view.
+    /// Returns a watch channel of the members to which this node keeps a connection.
     pub(super) fn watch_active_view(&self) -> watch::Receiver<ActiveView> {
         self.kept.clone()
     }
@@ -48,7 +48,8 @@ impl Members {
         self.views.borrow().roster.clone()
     }
 
-    /// Returns a watch channel of the roster and the other views.
+    /// Returns a watch channel of the state derived from the replica: the roster, permissions and
+    /// tags.
     pub(super) fn views(&self) -> watch::Receiver<Views> {
         self.views.clone()
     }

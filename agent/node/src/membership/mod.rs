@@ -75,16 +75,16 @@ use tasks::Tasks;
 /// Timeout for pushing the last writes at shutdown.
 const FLUSH_MAX: Duration = Duration::from_millis(250);
 
-/// A running membership, which the node starts, opens and stops. Callers clone the handles that
+/// The running tasks and handles of this node's cluster membership. Callers clone the handles that
 /// they need.
 pub struct Membership {
-    /// The Data Center.
+    /// The id of the cluster.
     pub datacenter: DataCenterId,
     /// This node.
     pub me: NodeId,
     /// The replica.
     pub replica: ReplicaHandle,
-    /// The members.
+    /// The roster and each member's liveness.
     pub members: Members,
     /// Anti-entropy sessions with other members.
     pub sessions: Sessions,
@@ -94,15 +94,15 @@ pub struct Membership {
     pub pending: Arc<PendingAdmissions>,
     /// The mesh.
     pub mesh: Mesh,
-    /// The state of this node's clock.
+    /// Whether this node's clock is skewed relative to its peers.
     pub time: watch::Receiver<ClockSkewStatus>,
     /// This node's notices: conditions that need an operator.
     pub notices: Notices,
-    /// Rejections of this membership by other nodes.
+    /// Tracks other nodes' refusals to accept this node as a member.
     pub objections: MembershipRejections,
-    /// Detects whether this node may be partitioned.
+    /// Detects whether this node appears to be cut off from the other members.
     pub horizon: IsolationDetector,
-    /// Dials removed nodes to inform them.
+    /// Dials removed nodes to inform them of their removal.
     pub calling: RemovalNotifier,
     /// Runs tombstone GC rounds with the other members.
     pub forgetting: GcCoordinator,
@@ -128,9 +128,10 @@ impl Membership {
         self.notices.forget(&MEMBER_NOTICE_KINDS);
     }
 
-    /// Asks the node to end this membership, which only the node can do.
+    /// Sends the node's main task a request to end this membership.
     pub fn end(&self, end: MembershipEnd) {
-        // A full queue means that earlier requests are still pending.
+        // If the queue is full, an earlier request to end is still pending, so this one can be
+        // dropped.
         let _ = self.ended.try_send(end);
     }
 
@@ -144,7 +145,8 @@ impl Membership {
         self.members.views().borrow().marks.clone()
     }
 
-    /// Returns this node's hello, without the wall clock.
+    /// Returns the hello message that this node sends on new connections, without the wall-clock
+    /// time.
     pub fn hello(&self) -> Hello {
         self.hello_state.hello()
     }

@@ -18,7 +18,7 @@ use crate::replica::{Progress, ReplicaHandle};
 const QUOTA_HINT: &str = "remove unneeded settings: `peerage settings unset PATH`; `peerage status` shows the usage, \
      and a rejected write lists the largest consumers";
 
-/// The notice kinds that are cleared when the membership ends.
+/// The kinds of notice that are cleared when this node stops being a cluster member.
 pub(super) const MEMBER_NOTICE_KINDS: [NoticeKind; 14] = [
     NoticeKind::Removal,
     NoticeKind::Peers,
@@ -67,7 +67,8 @@ pub(super) async fn update_member_notices(
     }
 }
 
-/// Updates the notices for the settings quota and for equivocation.
+/// Updates the notices about a nearly full settings quota and about members that signed conflicting
+/// changes (equivocation).
 pub(super) async fn update_settings_notices(
     replica: ReplicaHandle,
     members: Members,
@@ -143,7 +144,8 @@ fn equivocation_notice(twice: &BTreeMap<NodeId, u64>, roster: &Roster) -> Option
     Some(NoticeText::new(message, format!("take it out: `peerage remove {name}`")))
 }
 
-/// Returns the message and hint for a member whose name has a suffix because of a clash.
+/// Returns the message and hint for a member whose name got a suffix because another member has the
+/// same name.
 pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, String)> {
     let holder = roster.name_conflict_winner(member)?;
     Some((
@@ -156,7 +158,7 @@ pub fn name_clash(member: &roster::Member, roster: &Roster) -> Option<(String, S
     ))
 }
 
-/// Returns the notice for this node not being allowed to admit others.
+/// Returns a notice if this node is not yet allowed to admit other nodes.
 fn unaccepted_notice(me: &roster::Member, roster: &Roster) -> Option<NoticeText> {
     let why = roster.why_unaccepted(me)?;
     let hint = format!("if it is to stay: `peerage members accept {}` on another member", me.name);

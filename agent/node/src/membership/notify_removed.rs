@@ -23,7 +23,7 @@ use super::rejections::{MembershipRejections, has_left_cluster};
 /// Interval for checking whether there are nodes to dial.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Initial and maximum delay between dial rounds.
+/// Initial delay between rounds of dialling removed nodes. It backs off up to [`CALL_WAIT_MAX`].
 const CALL_WAIT: Duration = Duration::from_secs(10);
 const CALL_WAIT_MAX: Duration = Duration::from_secs(600);
 const BETWEEN_CALLS: Backoff = Backoff::new(CALL_WAIT, CALL_WAIT_MAX);
@@ -31,13 +31,13 @@ const BETWEEN_CALLS: Backoff = Backoff::new(CALL_WAIT, CALL_WAIT_MAX);
 /// Maximum number of nodes dialled per round.
 const CALLED_MAX: usize = 8;
 
-/// The schedule of dial rounds.
+/// Decides when to dial removed nodes, and which ones.
 #[derive(Debug)]
 struct RemovedDialSchedule {
     due: Instant,
     /// The number of rounds since the backoff was reset.
     rounds: u32,
-    /// The targets at the last check.
+    /// The removed nodes that needed dialling at the last check.
     known: BTreeSet<NodeId>,
     /// The node dialled last. The next round starts after its id.
     last: Option<NodeId>,
@@ -48,7 +48,7 @@ impl RemovedDialSchedule {
         Self { due: now, rounds: 0, known: BTreeSet::new(), last: None }
     }
 
-    /// Returns up to `CALLED_MAX` nodes of `wanted` to dial now. A new node in `wanted` resets the
+    /// Returns up to `CALLED_MAX` of `targets` to dial now. A new node in `targets` resets the
     /// backoff.
     fn next_round(&mut self, wanted: BTreeSet<NodeId>, now: Instant) -> Vec<NodeId> {
         if !wanted.is_subset(&self.known) {
@@ -98,8 +98,9 @@ impl RemovalNotifier {
             sleep(CHECK_INTERVAL).await;
             let wanted = self.targets(&settled);
             for node in rounds.next_round(wanted, Instant::now()) {
-                // The gate records any rejection. A node that accepts the dial is rejected by this
-                // one, and learns why when it dials back.
+                // If the removed node rejects the dial,
+                // [`NodeGate`](crate::peer_auth::gate::NodeGate) records that. If it accepts, this
+                // node rejects it in turn, and it learns why when it dials back.
                 match self.mesh.connect(node).await {
                     Err(DialError::WrongKey { is_self: false, .. }) => drop(settled.insert(node)),
                     Err(DialError::Refused(refusal)) if has_left_cluster(refusal.code) => {
@@ -111,13 +112,13 @@ impl RemovalNotifier {
         }
     }
 
-    /// Dials back a removed node that connects as if it were a member. It may have removed this
-    /// node in turn, which rejecting its dial would not reveal. Only the responsible node of a side
-    /// dials back.
+    /// Dials back a removed node that has connected as if it were a member, to find out whether it
+    /// has removed this node in turn. Does nothing unless this node is responsible for dialling it.
     pub(crate) fn call_back(&self, peer: NodeId) {
         if !self.rejections.contains(&peer) && self.is_responsible_for(&self.members.roster(), peer)
         {
-            // The gate records the response, and the mesh applies its usual backoff.
+            // The handshake code records the peer's response, and the mesh applies its usual
+            // backoff.
             self.mesh.connect_in_background(peer);
         }
     }

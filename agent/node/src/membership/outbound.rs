@@ -47,8 +47,8 @@ impl NodeMetaTransport for MeshMessages {
     }
 
     fn has_time(&self) -> bool {
-        // Skip rounds at random. The metadata task counts its rounds, so a second counter could
-        // always skip the same kind of round.
+        // A slow host skips rounds at random. Skipping every n-th round could fall in step with the
+        // metadata task's own round counter, and always skip the same kind of round.
         rand::random_range(0..self.0.lateness()) == 0
     }
 }

@@ -67,7 +67,8 @@ impl PeerEventHandler {
                 Ok(Event::Refused { peer, .. }) => {
                     self.liveness.report_evidence(peer, Evidence::Refused);
                 }
-                // Only this error is evidence: a node that rejects the dial is alive.
+                // Only a failure to reach the peer suggests that it is down. A peer that rejects
+                // the dial is alive.
                 Ok(Event::Unreachable { peer, error: DialError::Unreachable { .. }, .. }) => {
                     self.liveness.report_evidence(peer, Evidence::Unreachable);
                 }
@@ -79,8 +80,8 @@ impl PeerEventHandler {
         }
     }
 
-    /// Handles a new connection. `theirs` is the digest from the peer's hello, and `session_slots`
-    /// limits the sessions started here.
+    /// Handles a new connection. `peer_digest` comes from the peer's hello, and `session_slots`
+    /// limits the sync sessions started here.
     fn on_connected(
         &self,
         peer: NodeId,
@@ -132,10 +133,11 @@ impl PeerEventHandler {
                 past.on_connection_lost(peer);
                 self.liveness.report_evidence(peer, Evidence::Unreachable);
             }
-            // The queued pushes are lost, and the peer may not start a session itself because it
-            // cannot see the gap.
+            // The send queue overflowed, so queued pushes are lost. Start a sync from this side,
+            // because the peer cannot detect that it missed changes.
             DisconnectReason::Here { code: CloseCode::Overrun, .. } => self.catch_up(peer),
-            // A reset comes from an agent that is up again.
+            // None of these suggests that the peer is down. A reset comes from an agent that has
+            // restarted.
             DisconnectReason::Here { .. }
             | DisconnectReason::ByPeer { .. }
             | DisconnectReason::Reset => {}
@@ -155,7 +157,7 @@ impl PeerEventHandler {
         self.events.publish_about(&name, "path", message);
     }
 
-    /// Spawns a session with a member that may have missed pushes.
+    /// Spawns a sync session with a member that might have missed pushed changes.
     fn catch_up(&self, peer: NodeId) {
         let sessions = self.sessions.clone();
         self.tasks.spawn(async move {
@@ -164,7 +166,8 @@ impl PeerEventHandler {
     }
 }
 
-/// Whether this event may change the set of peers with an MTU black hole.
+/// Returns whether this event can change the set of peers that only small packets reach (MTU black
+/// holes).
 fn may_change_stalls(event: &Result<Event, RecvError>) -> bool {
     match event {
         Ok(event) => matches!(

@@ -25,11 +25,11 @@ use super::sessions::Sessions;
 use crate::admission::last_membership::PROOF_CHANGES_MAX;
 use crate::replica::ReplicaHandle;
 
-/// Maximum number of members to sync with, in total and concurrently.
+/// Maximum number of members that a removed node syncs with before it accepts its removal.
 const CONSULTED_MAX: usize = 32;
 const CONSULTED_AT_ONCE: usize = 8;
 
-/// Timeout for all of these syncs together.
+/// Total timeout for the syncs that a removed node runs before it accepts its removal.
 const CONSULT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Refutes this node's removal.
@@ -42,8 +42,8 @@ pub(super) struct RemovalRefuter {
 }
 
 impl RemovalRefuter {
-    /// Returns whether this node, which appears to be removed, remains a member. Objects if the
-    /// removal needs a second member's confirmation.
+    /// Tries to refute this node's removal, which is possible if the removal still needs a second
+    /// member's confirmation. Returns whether this node remains a member.
     pub(super) async fn try_refute(&self) -> bool {
         if self.own_record(Member::can_refute) == Some(false)
             && let Some(by) = self.own_record(Member::removed_alone_by).flatten()

@@ -30,7 +30,7 @@ pub(super) struct RosterWatcher {
     pub(super) mesh: Mesh,
     pub(super) events: EventSink,
     pub(super) refuter: RemovalRefuter,
-    /// Receives the end of this membership once this node is no longer a member.
+    /// Notified when this node stops being a member.
     pub(super) ended: mpsc::Sender<MembershipEnd>,
     pub(super) tasks: Tasks,
 }
@@ -74,7 +74,8 @@ impl RosterWatcher {
         }
     }
 
-    /// Reconnects to the active view, whose members rejected this node while it was not a member.
+    /// Reconnects to the peers that this node monitors (its active view). They refused its
+    /// connections while it was not a member.
     fn reconnect_active_view(&self) {
         for peer in self.members.active_view().members {
             let mesh = self.mesh.clone();

@@ -26,11 +26,11 @@ use crate::replica::sync::{SessionReport, SyncError, handle_push, run_session};
 /// Maximum number of members asked to confirm a GC watermark.
 const WATERMARK_VOTERS_MAX: usize = 15;
 
-/// Timeout for each confirmation.
+/// Timeout for one member to confirm a GC watermark.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of session retries while the sync limiter is busy. The digest exchange repairs
-/// whatever remains.
+/// Maximum number of times that a sync session is retried because another large sync is running.
+/// Periodic anti-entropy repairs whatever remains.
 const SESSION_RETRIES_MAX: usize = 8;
 
 /// Exchanges changes with other members.
@@ -42,7 +42,8 @@ pub struct Sessions {
     mesh: Mesh,
     /// Throttles log messages about members with a newer version.
     newer: Arc<KeyedLogThrottle<NodeId>>,
-    /// Throttles log messages about members that claim unproven changes.
+    /// Throttles log messages about members that claim to have changes for which they show no
+    /// signature.
     claiming: Arc<KeyedLogThrottle<NodeId>>,
 }
 
@@ -60,8 +61,8 @@ impl Sessions {
     /// stored everything that this node had stored.
     pub async fn synchronise(&self, peer: NodeId) -> bool {
         match self.session(peer).await {
-            // This session was a resync, so the member still lacks the changes that only this node
-            // has.
+            // That session was a full resync, which only copies from the member. Run a second one
+            // to send the changes that only this node has.
             Some(SessionReport { returned: true, .. }) => {
                 let next = self.session(peer).await;
                 next.is_some_and(|report| !report.returned)
@@ -93,8 +94,8 @@ impl Sessions {
         opened.inspect_err(|error| debug!(peer = %peer.short(), %error, "no session")).ok()
     }
 
-    /// Runs a session on a stream. If another member's large sync is in progress, retries
-    /// afterwards, since this peer may have different changes.
+    /// Runs a sync session on a stream. If it is postponed because a large sync with another member
+    /// is running, retries afterwards, since this peer could have different changes.
     pub(super) async fn run(
         &self,
         peer: NodeId,
@@ -114,8 +115,8 @@ impl Sessions {
         outcome
     }
 
-    /// Runs a session on a stream. On an MTU black hole the stream is reset, so that its data does
-    /// not block small messages.
+    /// Runs one sync session on a stream. If the path drops large packets (an MTU black hole),
+    /// resets the stream so that its data does not block small messages.
     async fn run_once(
         &self,
         peer: NodeId,
@@ -188,7 +189,7 @@ impl Sessions {
         self.replica.progress().borrow().digest.clone()
     }
 
-    /// Whether a local caller is waiting for receipts.
+    /// Returns whether a local writer is waiting for other nodes to acknowledge its write.
     pub(super) fn awaits_receipts(&self) -> bool {
         self.receipts.has_waiters()
     }
@@ -198,8 +199,9 @@ impl Sessions {
         self.receipts.is_last_matching_digest(self.digest().as_bytes())
     }
 
-    /// Returns whether the peer's digest equals ours. If the match is new, or receipts are awaited,
-    /// it is recorded as the peer's receipt for all of this node's changes.
+    /// Returns whether the peer's digest equals ours. A match proves that the peer has all of this
+    /// node's changes. That is recorded as an acknowledgement if the match is new or a writer is
+    /// waiting for one.
     pub(super) async fn compare_digest(&self, peer: NodeId, theirs: &[u8]) -> bool {
         if self.digest().as_bytes() != theirs {
             return false;

@@ -70,8 +70,8 @@ pub struct MembershipStartup {
 }
 
 impl Membership {
-    /// Starts the parts that need no other node. Call [`Membership::open`] once the mesh's gate can
-    /// see the membership.
+    /// Starts the parts of the membership that need no other node. Publish the result to the code
+    /// that authorizes peers, then call [`Membership::open`].
     pub async fn start<D: Disk>(parts: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
         let (me, datacenter) = (parts.key.node_id(), parts.replica.datacenter());
         let (own, hello) = (parts.node_meta(), parts.hello());

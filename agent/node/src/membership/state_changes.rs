@@ -16,7 +16,8 @@ use super::members::Members;
 use super::tasks::Tasks;
 use crate::feed::FeedEvent;
 
-/// The increase in the local health multiplier caused by one stall.
+/// How much one local stall raises the local health multiplier, the factor by which a slow node
+/// stretches its timeouts.
 const HEALTH_PER_STALL: u32 = 2;
 
 /// Maximum cluster size at which the first contact with each member is logged at info level.
@@ -63,8 +64,8 @@ pub(super) async fn handle_liveness_events(
     }
 }
 
-/// Abandons the connection to a member that is down, and reconnects to a returning member of the
-/// active view.
+/// Drops the connection to a member that is down. Reconnects to a member that has come back, if
+/// this node monitors it (it is in the active view).
 fn update_connection(
     members: &Members,
     mesh: &Mesh,
@@ -88,8 +89,8 @@ fn update_connection(
     }
 }
 
-/// Passes the local health multiplier to the mesh. A single stall is ignored, since it should not
-/// delay failover.
+/// Passes the local health multiplier, by which a slow node stretches its timeouts, to the mesh. A
+/// single stall is ignored, since it should not delay failover.
 pub(super) async fn forward_local_health(mut health: watch::Receiver<u32>, mesh: Mesh) {
     loop {
         let multiplier = *health.borrow_and_update();

@@ -18,14 +18,14 @@ use crate::replica::ReplicaHandle;
 /// The state guarded by the transition lock.
 #[derive(Debug, Default)]
 pub(super) struct TransitionState {
-    /// Why the last membership ended, while its data has not been archived yet. No new membership
-    /// can start until it has.
+    /// Why the last membership ended. Set until its data has been archived; no new membership can
+    /// start before then.
     pub(super) pending_archive: Option<&'static str>,
 }
 
 impl Node {
-    /// Builds the record of the ending membership, for peers that still consider this node a
-    /// member.
+    /// Builds the record of how this node's membership ended. It is shown later to peers that still
+    /// consider this node a member.
     pub(super) async fn last_membership_record(
         &self,
         replica: &ReplicaHandle,

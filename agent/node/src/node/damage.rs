@@ -52,7 +52,8 @@ struct DamageFixture {
     peer: Replica,
     /// The number of live changes in the directory.
     changes: usize,
-    /// Whether the key of the duplicate-identity record is still readable in the damaged journal.
+    /// Whether the node must stay inactive, because its duplicate-identity record can still be
+    /// identified in the damaged journal.
     stays_inactive: bool,
 }
 
@@ -167,8 +168,8 @@ impl DamageFixture {
         fs::read(self.file(name)).unwrap()
     }
 
-    /// Starts on the damaged directory and checks all invariants. Returns whether startup
-    /// succeeded.
+    /// Runs startup on the damaged data directory and checks all invariants. Returns whether
+    /// startup succeeded.
     fn check_startup(&self, what: &str) -> bool {
         let damaged = fs::read(self.file("journal")).ok();
         let (mut home, messages) = match start(self.dir.path()) {
@@ -331,7 +332,7 @@ async fn commit(store: &peerage_store::Store, commit: &Commit) {
     store.commit(commit.ops.iter().cloned().map(Write::Replica).collect()).await.unwrap();
 }
 
-/// Merges into one replica what another one holds.
+/// Merges all changes of `from` into `into`, and returns the resulting commit.
 fn absorb(into: &mut Replica, from: &Replica) -> Commit {
     let (changes, vector) = from.delta(into.vector());
     let mut outputs = Outputs::default();
@@ -422,9 +423,9 @@ fn check_all_record_damage(standing: NodeRole) {
     }
 }
 
-/// Whether the duplicate-identity record is still identifiable in a damaged journal. It is not if
-/// its header is unreadable, or if the damage is at the end and may be a torn commit. The other
-/// members then detect the clone again.
+/// Returns whether the record that marks this host as a clone is still identifiable in a damaged
+/// journal. It is not if its header is unreadable, or if the damage is at the end and looks like a
+/// torn commit. The other members then detect the clone again.
 fn has_duplicate_record(damaged: &[u8], whole: &[u8], records: &[RecordLayout]) -> bool {
     let duplicate_record =
         records.iter().find(|placed| placed.about == format!("Meta({META_DUPLICATE_IDENTITY:?})"));
@@ -518,7 +519,8 @@ fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-/// The error names the missing file, the directory's owner and the remedy.
+/// The error for a missing key file names the file, the node that owns the directory, and the
+/// remedy.
 #[test]
 fn missing_key_error_names_the_owner() {
     for with_about in [true, false] {
@@ -548,7 +550,7 @@ fn torn_first_commit_differs_from_a_lost_journal() {
     fs::write(lab.file("journal"), &journal[..first[1]]).unwrap();
     let error_text = start(lab.dir.path()).unwrap_err().to_string();
     assert!(error_text.contains("lost") && error_text.contains("North"), "{error_text}");
-    // Without the label there is no evidence that the journal was ever longer.
+    // Without the `node.about` file there is no evidence that the journal was ever longer.
     fs::remove_file(lab.file("node.about")).unwrap();
     let (home, messages) = start(lab.dir.path()).unwrap();
     assert!(home.image.meta.is_empty() && messages.is_empty() && home.key.node_id() == lab.node);
@@ -570,7 +572,8 @@ fn key_change_is_atomic() {
     assert_eq!(home.key.node_id(), renewed.is);
     kill(home);
     assert_eq!(lab.read("node.key.old-2"), key);
-    // A key in `node.key.new` that the journal has not taken over yet.
+    // Leave a key in `node.key.new` while the journal still belongs to the current key. Startup
+    // must delete it.
     fs::write(lab.file("node.key.new"), &key).unwrap();
     let (home, _) = start(lab.dir.path()).unwrap();
     assert_eq!(home.key.node_id(), renewed.is);
@@ -578,7 +581,8 @@ fn key_change_is_atomic() {
     kill(home);
 }
 
-/// A single node has no other member from which to recover a lost change.
+/// A single node must write its lost records again, because it has no other member to recover them
+/// from.
 #[test]
 fn single_node_rewrites_its_lost_records() {
     let dir = tempfile::tempdir().unwrap();

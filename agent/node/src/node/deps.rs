@@ -17,13 +17,13 @@ use crate::membership::{Inbound, Membership};
 
 /// The dependencies of a node.
 pub struct NodeDeps {
-    /// Its key.
+    /// The node's key pair.
     pub key: Keypair,
-    /// The agent's boot number.
+    /// The boot number, which increases each time the agent starts.
     pub boot: u64,
-    /// Its default name.
+    /// The node's default name.
     pub name: OwnName,
-    /// A watch channel of its addresses, best first.
+    /// A watch channel of the node's addresses, best first.
     pub addresses: watch::Receiver<Vec<Address>>,
     /// The version of the agent.
     pub version: String,
@@ -31,7 +31,7 @@ pub struct NodeDeps {
     pub clock: Clock,
     /// Samples the host's metrics.
     pub look: HostSampler,
-    /// Maximum size of the active view.
+    /// Maximum number of peers to which the node keeps a connection (the size of its active view).
     pub connections: usize,
     /// Reads the state of the host's network.
     pub network: NetworkStateFn,
@@ -41,11 +41,11 @@ pub struct NodeDeps {
     pub mesh: Mesh,
     /// The queues of incoming mesh traffic.
     pub inbound: Inbound,
-    /// Publishes the membership to the mesh's gate.
+    /// Publishes the current membership to the code that authorizes incoming peers.
     pub membership: watch::Sender<Option<Arc<Membership>>>,
-    /// Signals to the mesh's gate that the node is joining.
+    /// Signals to the code that authorizes incoming peers that the node is joining a cluster.
     pub entering: watch::Sender<bool>,
-    /// Publishes the last membership to the mesh's gate.
+    /// Publishes how the last membership ended to the code that authorizes incoming peers.
     pub past: watch::Sender<Option<Arc<LastMembership>>>,
     /// Receives the cause of a permanent disk failure.
     pub broken: mpsc::Sender<Arc<str>>,

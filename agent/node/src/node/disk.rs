@@ -20,13 +20,13 @@ pub(super) const META_NOTICE: &str = "notice";
 pub(super) const META_DUPLICATE_IDENTITY: &str = "twin";
 pub(super) const META_PAST: &str = "past";
 
-/// Metadata key for the message about who restored this node's identity from a backup. Kept until
-/// it has been reported.
+/// Metadata key for a message that says who restored this node's identity from a backup. The entry
+/// is deleted once it has been published as an event.
 pub(super) const META_RESTORED: &str = "restored";
 
-/// Number of changes from which a second thread decodes half of them. It takes no more than half,
-/// because each thread allocates from its own arena and only the first can reuse the memory that
-/// the image frees.
+/// Minimum number of stored changes for which loading uses a second thread. That thread decodes
+/// only half of them, because each thread allocates from its own arena and only the first can reuse
+/// the memory freed by the raw records.
 const PARALLEL_LOAD_MIN: usize = 1024;
 
 /// Adapts the store to the replica's [`Disk`] trait.
@@ -76,8 +76,8 @@ impl Node {
     }
 }
 
-/// Loads the replica from an image. Undecodable changes are skipped, and are recovered from other
-/// members later.
+/// Loads the replica from the state read from disk. Undecodable changes are skipped, and are
+/// recovered from other members later.
 pub(super) fn load_replica(
     datacenter: DataCenterId,
     disk: StoreDisk,

@@ -11,8 +11,8 @@ use crate::admission::join::JoinError;
 use crate::backup::BackupError;
 use crate::replica::WriteFailure;
 
-/// Why a transition failed. The node is unchanged, except after [`Self::PutAside`], when it is
-/// standalone.
+/// Why creating, joining or leaving a cluster failed. The node is unchanged, except after
+/// [`Self::PutAside`], when it is standalone.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The node is already in a cluster.
@@ -20,17 +20,17 @@ pub enum NodeError {
     AlreadyMember {
         /// The Data Center's name.
         name: String,
-        /// Its id.
+        /// The cluster's id.
         id: DataCenterId,
     },
-    /// Another transition is in progress.
+    /// The node is busy creating, joining or leaving a cluster.
     #[error("this node is busy creating, joining or leaving a cluster")]
     Turning,
     /// Another host with this node's key is the active member.
     #[error("{0}")]
     Twin(String),
-    /// The node is still a member. With a new key it would silently become an unknown node to the
-    /// others.
+    /// The identity cannot be changed while the node is a member, because the other nodes would no
+    /// longer recognize it.
     #[error(
         "this node is a member of {name}: with another identity the other nodes would not \
          recognize it"
@@ -105,15 +105,15 @@ pub enum ReconnectError {
         "this Join Information was made on this very node, and names no other node to reconnect to"
     )]
     OnlyItself,
-    /// No seed answers.
+    /// None of the nodes listed in the Join Information responds.
     #[error("no seed of the Join Information can be reached: {}", .0.join("; "))]
     Unreachable(Vec<String>),
     /// A seed answered and refused this node.
     #[error("{by} refused: {cause}")]
     Refused {
-        /// The seed's name, or its id where this node knows no name.
+        /// The name of the refusing node, or its id if the name is unknown.
         by: String,
-        /// The seed's reason.
+        /// The reason that the refusing node gave.
         cause: String,
     },
 }

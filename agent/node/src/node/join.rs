@@ -34,7 +34,7 @@ pub struct CheckJoin {
     pub password: Option<String>,
     /// The node name, or `None` for the default.
     pub name: Option<String>,
-    /// Whether it takes the name over from a member that is down.
+    /// Whether the joining node takes over the name of a member that is down.
     pub replace: bool,
     /// The addresses to advertise. If empty, the node's own links are used.
     pub addresses: Vec<Address>,
@@ -99,7 +99,8 @@ impl Node {
         let _entering = JoiningGuard::begin(&self.parts.entering);
         let _way = self.steps.begin();
         let dialler = JoinDialler(self.parts.mesh.clone());
-        // Seeds may be slow, so a shutdown cancels the join.
+        // The join is cancellable because the seed nodes can be slow, and must not hold up a
+        // shutdown.
         let joining = joiner.join(&information, &secret, &dialler);
         let admission = self.stopping.run_until_cancelled(joining).await;
         let admission = admission.ok_or(WriteFailure::Stopping)??;
@@ -119,7 +120,7 @@ impl Node {
     /// # Errors
     /// [`NodeError`].
     pub async fn check_join(&self, asked: &CheckJoin) -> Result<String, NodeError> {
-        // Fail instead of queueing behind another transition.
+        // Fail instead of waiting for a running create, join or leave.
         let _turn = self.transition.try_lock().map_err(|_| NodeError::Turning)?;
         self.check_standalone()?;
         let (information, secret) =
@@ -128,7 +129,8 @@ impl Node {
         if !asked.addresses.is_empty() {
             joiner.addresses.clone_from(&asked.addresses);
         }
-        // The gate accepts the seed's dial-back only while this node is joining.
+        // The seed node dials back during the check, and that connection is accepted only while
+        // this node is marked as joining.
         let _entering = JoiningGuard::begin(&self.parts.entering);
         let dialler = JoinDialler(self.parts.mesh.clone());
         let checking = timeout(CHECK_JOIN_TIMEOUT, joiner.check(&information, &secret, &dialler));
@@ -223,7 +225,7 @@ pub(super) fn already_member(roster: &Roster, datacenter: DataCenterId) -> NodeE
     NodeError::AlreadyMember { name: roster.datacenter_name.clone(), id: datacenter }
 }
 
-/// Signals to the mesh's gate that the node is joining, until dropped.
+/// Marks the node as joining, for the code that authorizes incoming peers, until dropped.
 struct JoiningGuard<'a>(&'a watch::Sender<bool>);
 
 impl<'a> JoiningGuard<'a> {

@@ -26,7 +26,8 @@ const LEAVE_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for any member to confirm that it has all of this node's changes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of concurrent sessions. A hanging member occupies one slot.
+/// Maximum number of concurrent sync sessions before a leave. An unresponsive member occupies one
+/// slot.
 const CONCURRENT_SYNCS: usize = 4;
 
 /// The result of leaving a cluster.
@@ -34,7 +35,7 @@ const CONCURRENT_SYNCS: usize = 4;
 pub struct LeaveOutcome {
     /// The Data Center's name.
     pub datacenter_name: String,
-    /// Its id.
+    /// The id of the cluster that was left.
     pub datacenter: DataCenterId,
     /// The names of the members that acknowledged the leave.
     pub told: Vec<String>,
@@ -119,9 +120,9 @@ impl Node {
     }
 }
 
-/// Returns what would be lost if the node left now. A completed session proves that a member has
-/// stored all of this node's changes. A leaving member runs no sessions, so two nodes that leave at
-/// once cannot rely on each other.
+/// Returns the changes that would be lost if the node left now. A completed sync session proves
+/// that a member has stored all of this node's changes. A leaving member runs no sessions, so two
+/// nodes that leave at once cannot rely on each other.
 async fn potential_loss(
     members: &Members,
     sessions: &Sessions,

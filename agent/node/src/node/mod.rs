@@ -62,14 +62,14 @@ use run::handle_membership_ends;
 pub struct Node {
     parts: NodeDeps,
     limits: Limits,
-    /// A random id for this boot of the agent.
+    /// A random id for this run of the agent process.
     instance: u64,
     changes: Feed<SignedChange>,
     events: Feed<FeedEvent>,
     notices: Notices,
     notice: watch::Sender<Option<Notice>>,
-    /// Set if this node is inactive because another host with its key was alive. It is persisted,
-    /// so that a later boot does not take over when the other host happens to be unreachable.
+    /// Set if this node is inactive because another running host has the same key. It is persisted,
+    /// so that this node stays inactive after a restart even if the other host is unreachable then.
     duplicate_identity: watch::Sender<Option<Notice>>,
     /// Held during a transition: create, join, leave or removal.
     transition: Mutex<TransitionState>,
@@ -165,7 +165,7 @@ impl Node {
         }
     }
 
-    /// Returns the agent's boot number.
+    /// Returns the boot number, which increases each time the agent starts.
     pub fn boot(&self) -> u64 {
         self.parts.boot
     }

@@ -26,7 +26,7 @@ pub const DUPLICATE_IDENTITY_HINT: &str = "if this host is the copy, give it an 
 pub struct Notice {
     /// What happened.
     pub message: String,
-    /// What to do.
+    /// Advice for the operator on what to do next.
     pub hint: String,
     /// Whether this node's key was permanently removed from the cluster.
     pub removed: bool,
@@ -49,7 +49,8 @@ impl Notice {
 }
 
 impl Node {
-    /// Shows the notices about the last membership, without events: each ending publishes its own.
+    /// Sets the notices that explain why this node is no longer a member. Emits no events, because
+    /// the code that ends a membership publishes its own.
     pub(super) fn show_notices(&self) {
         let state = |notice: &watch::Sender<Option<Notice>>| {
             notice.borrow().as_ref().map(|n| NoticeText::new(n.message.clone(), n.hint.clone()))

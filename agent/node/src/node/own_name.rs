@@ -9,7 +9,7 @@ pub const NAMELESS_HINT: &str = "give the host a name of its own (`hostnamectl s
 /// The source of a node's default name.
 #[derive(Debug, Clone)]
 pub enum OwnName {
-    /// The configuration.
+    /// A name set in the configuration file.
     Given(NodeName),
     /// The host name. It is read on demand, since it may change while the agent runs, and may be
     /// invalid as a node name, such as `localhost`.

@@ -23,13 +23,13 @@ use super::disk::{META_DATACENTER, META_DUPLICATE_IDENTITY, META_NOTICE, META_PA
 use super::notice::{DUPLICATE_IDENTITY_HINT, LEFT_HINT, Notice, REMOVED_HINT};
 use crate::admission::last_membership::LastMembership;
 
-/// Store metadata key for the boot number.
+/// Store metadata key for the boot number, which increases each time the agent starts.
 pub const META_BOOT: &str = "boot";
 /// Store metadata key for the agent's port.
 pub const META_PORT: &str = "port";
 
-/// Repairs a newly opened data directory as far as possible, on disk and in its image. Logs and
-/// returns a message for each repair.
+/// Repairs a newly opened data directory as far as possible, both on disk and in the loaded state.
+/// Logs and returns a message for each repair.
 ///
 /// # Errors
 /// [`StoreError`]: too little is left to remain the same node, or the disk failed.
@@ -58,7 +58,8 @@ pub async fn repair(
         found.plan(&mut image, traces, name, ended).map_err(|lost| home.data_loss_error(&lost))?;
     home.store.commit(plan.writes).await?;
     if let (true, Some(about)) = (home.is_behind, &home.about) {
-        // Rewrite the label, which still describes the longer journal.
+        // Rewrite the `node.about` file, which still describes the journal as it was before it lost
+        // its tail.
         home.store.label(about.label.clone()).await?;
     }
     for words in &plan.messages {
@@ -85,7 +86,7 @@ struct RepairPlan {
 }
 
 impl RepairPlan {
-    /// Sets a metadata value in the image and adds the corresponding write.
+    /// Sets a metadata value in the loaded state and adds the corresponding disk write to the plan.
     fn set(&mut self, image: &mut RecoveredState, name: &'static str, value: Vec<u8>) {
         image.meta.insert(name.into(), value.clone());
         self.writes.push(Write::Meta { name, value });
@@ -106,8 +107,8 @@ impl RepairContext<'_> {
         self.key.node_id()
     }
 
-    /// Returns the repair plan, or a description of what is irrecoverably lost. `ended` searches
-    /// the archives for the end of a membership.
+    /// Returns the repair plan, or a description of what is irrecoverably lost. `find_in_archives`
+    /// searches the archived data for a record of how the last membership ended.
     fn plan(
         &self,
         image: &mut RecoveredState,
@@ -246,7 +247,8 @@ impl RepairContext<'_> {
         by_about: Option<DataCenterId>,
     ) -> Result<Option<&'t RecoveredCluster>, String> {
         let me = self.me();
-        // The label beside the journal is at least as new as a journal that lost its end.
+        // The `node.about` file names no cluster. Trust it, because it is at least as recent as a
+        // journal that lost its tail.
         if self.is_behind && self.about.is_some() && by_about.is_none() {
             return Ok(None);
         }
@@ -479,7 +481,8 @@ fn is_lost(image: &RecoveredState, name: &str) -> bool {
     image.damage.meta.iter().any(|lost| lost == name) && !image.meta.contains_key(name)
 }
 
-/// Drops the changes of other clusters. They were archived, but the record of that is lost.
+/// Drops the changes of clusters that this node is no longer in. They were already archived, but
+/// the journal record that cleared them is lost.
 fn drop_foreign_changes(traces: &[RecoveredCluster], plan: &mut RepairPlan) {
     let mut forgotten = 0;
     for trace in traces {

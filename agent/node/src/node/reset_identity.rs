@@ -134,8 +134,8 @@ async fn archive_and_reinitialize(
     Ok(IdentityResetOutcome { was, is: home.key.node_id(), backup: Some(backup), old_key: key })
 }
 
-/// Returns the writes that make a node standalone at its next start. The departure notice is kept,
-/// but its `removed` flag is cleared because the key is new.
+/// Returns the writes that make a node standalone at its next start. The notice about its departure
+/// is kept, but the `removed` flag is cleared because the new key was never removed.
 fn standalone_writes(notice: Option<Notice>) -> Vec<Write> {
     let kept = notice.map(|notice| {
         Notice { hint: LEFT_HINT.into(), removed: false, ..notice }.to_write(META_NOTICE)

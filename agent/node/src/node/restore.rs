@@ -80,8 +80,8 @@ impl Node {
         if there == whole { Ok(there) } else { Err(NodeError::OtherPart { at, there }) }
     }
 
-    /// Creates a new cluster with the settings, users, groups, roles and grants of a backup. `part`
-    /// is the last chunk of the backup and starts at byte offset `at`.
+    /// Creates a new cluster with the settings, users, groups, roles and grants of a backup.
+    /// `chunk` is the last piece of the uploaded backup and starts at byte offset `at`.
     ///
     /// # Errors
     /// [`NodeError`]; the node remains standalone.

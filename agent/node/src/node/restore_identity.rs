@@ -16,7 +16,7 @@ use super::NodeError;
 use super::disk::{META_DATACENTER, META_RESTORED};
 use crate::backup::Backup;
 
-/// What the host had before its identity was restored.
+/// The host's previous identity and data, which a restore from a backup has replaced.
 #[derive(Debug)]
 pub struct IdentityRestore {
     /// The previous node id, if there was one.

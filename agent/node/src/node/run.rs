@@ -1,4 +1,4 @@
-//! Starts a membership, and handles its ending without a local command.
+//! Starts a membership, and handles the cases in which other nodes end it.
 //!
 //! A node that other members removed archives its data and becomes standalone. A node that is
 //! rejected as a duplicate identity disconnects and keeps its data.
@@ -123,7 +123,8 @@ impl Node {
     }
 }
 
-/// Handles each end of a membership, until the disk fails or the node is dropped.
+/// Handles each report that this node's membership has ended, until the disk fails or the node is
+/// dropped.
 pub(super) async fn handle_membership_ends(
     node: Arc<Node>,
     mut ends: mpsc::Receiver<MembershipEnd>,

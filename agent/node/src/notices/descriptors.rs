@@ -13,8 +13,8 @@ use super::Notices;
 /// Interval between counts of the open descriptors.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Divisor of the limit. The notice begins when at most `limit / LEFT_PART` descriptors, or at most
-/// [`LEFT_MIN`], are free, and ends when more than twice as many are free.
+/// The notice begins when the number of free file descriptors falls to the limit divided by this,
+/// or to [`LEFT_MIN`]. It ends when more than twice as many are free.
 const LEFT_PART: u64 = 20;
 const LEFT_MIN: u64 = 4;
 

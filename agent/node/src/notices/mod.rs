@@ -65,7 +65,8 @@ impl Notices {
         self.update(kind, |board| board.record_occurrence(kind, state, now));
     }
 
-    /// Logs and emits an event that an active notice now affects one more item.
+    /// Logs `text` and emits it as an event. Used when the problem behind an active notice starts
+    /// to affect one more item.
     pub fn report_spread(&self, kind: NoticeKind, text: String) {
         warn!("{text}");
         self.emit_event(kind, text, "begins");

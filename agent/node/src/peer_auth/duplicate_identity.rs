@@ -1,11 +1,12 @@
 //! Detects duplicate identities: two running hosts with the same key, typically from a cloned disk.
 //!
-//! Each hello carries the agent's boot id. A member that sees a different boot id than it knows
-//! probes the known boot: after a restart that boot is silent, while after a clone it responds. If
-//! both are alive, every member rejects the later one and the earlier continues.
+//! Each hello carries a boot id, which identifies one run of the agent process. A member that sees
+//! a new boot id for a node probes the process that it knew before. After a restart that process is
+//! silent, while after a clone it responds. If both are alive, every member rejects the one that
+//! started later.
 //!
-//! The later boot believes the refusal only if it includes a statement signed by the earlier one.
-//! Otherwise any member could evict every node that dials it.
+//! The later process believes the refusal only if it includes a statement signed by the earlier
+//! one. Otherwise any member could evict every node that dials it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,25 +23,25 @@ use tracing::{info, warn};
 
 use crate::membership::{EventSink, Members};
 
-/// Timeout for probing the known boot.
+/// Timeout for probing whether a node's previously known agent process is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of addresses probed for another boot of a node.
+/// Maximum number of addresses probed in the search for a second agent with the same key.
 const PROBED_ADDRESSES_MAX: usize = 4;
 
 /// Timeout for a closed connection to leave the pool.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Another boot of a node's agent that is still alive.
+/// Another running agent process that uses the same node key.
 struct LiveBoot {
     hello: Hello,
     start: BootId,
-    /// The address at which it responds.
+    /// The address at which that process responds.
     at: SocketAddr,
-    /// The same location as a phrase for messages.
+    /// Where the process was found, as a phrase for messages.
     place: String,
-    /// Whether it is connected.
+    /// Whether this node has a connection to that process.
     connected: bool,
 }
 
@@ -55,7 +56,7 @@ impl DuplicateDetector {
     /// Checks that the member connecting from `remote` is the only host with its key.
     ///
     /// # Errors
-    /// The refusal to send if an earlier boot of the member is still alive.
+    /// The refusal to send if an agent with the same key started earlier and is still running.
     pub(super) async fn check(
         &self,
         peer: NodeId,
@@ -83,8 +84,8 @@ impl DuplicateDetector {
             let refusal = Refusal::new(RefusalCode::DuplicateIdentity, message);
             return Err(Refusal { evidence, ..refusal });
         }
-        // The hello may be a delayed one from a boot that has ended, so confirm that its sender is
-        // alive.
+        // The hello could be a delayed one from an agent process that has since exited, so confirm
+        // that its sender is alive.
         let fresh = self.mesh.fetch_hello(peer, remote, None, PROBE_TIMEOUT).await;
         if known.connected && fresh.and_then(|fresh| fresh.boot_id()) == Some(start) {
             let event_text = format!(
@@ -101,8 +102,8 @@ impl DuplicateDetector {
         Ok(())
     }
 
-    /// Describes where an agent is running as this member, as a phrase for messages. Checks the
-    /// existing connection, then the member's addresses.
+    /// Finds a running agent with this member's key, and returns its location as a phrase for
+    /// messages. Checks the existing connection, then the member's addresses.
     pub(super) async fn locate(&self, peer: NodeId) -> Option<String> {
         if let Some(status) = self.mesh.peer(peer)
             && self.mesh.is_responsive(peer, PROBE_TIMEOUT).await
@@ -123,7 +124,8 @@ impl DuplicateDetector {
         None
     }
 
-    /// Returns a live boot of the node other than `start`, if there is one.
+    /// Returns a running agent process that has the key of `peer` but a different `boot_id`, if
+    /// there is one.
     async fn find_other_boot(
         &self,
         peer: NodeId,
@@ -144,8 +146,8 @@ impl DuplicateDetector {
         Some(LiveBoot { hello, start: known, at: status.remote, place, connected: true })
     }
 
-    /// Probes for another boot of a node that is not connected, if gossip says that the node is
-    /// alive.
+    /// Probes the addresses of `peer` for a second agent process with its key. Used when there is
+    /// no connection to the node but gossip says that it is alive.
     async fn find_unconnected_boot(
         &self,
         peer: NodeId,
@@ -177,7 +179,7 @@ impl DuplicateDetector {
                     let place = self.describe_path(Path::Direct(at));
                     return Some(LiveBoot { hello, start: other, at, place, connected: false });
                 }
-                // The same boot, on a host with several addresses.
+                // The same agent process responded at another of its host's addresses.
                 _ => {}
             }
         }
@@ -195,10 +197,10 @@ impl DuplicateDetector {
     }
 }
 
-/// Returns the addresses to probe for another boot: the known ones except `remote`. If the
-/// connecting boot is the one known to be alive, its own addresses are skipped too. The rest must
-/// still be probed: once any member has accepted a clone, gossip spreads the clone's boot, and only
-/// the recorded addresses lead to the original.
+/// Returns the addresses to probe for a second agent with the same key: the recorded ones except
+/// `remote`. If gossip already lists the connecting process as alive, its own addresses are skipped
+/// too. The rest must still be probed: once any member has accepted a clone, gossip lists the
+/// clone, and only the recorded addresses lead to the original.
 fn addresses_to_probe(
     known: &[SocketAddr],
     is_this_boot: bool,
@@ -218,7 +220,8 @@ fn refusal_message(name: &str, first: &Hello, place: &str, later: &Hello) -> Str
     format!("an agent with the same node.key runs {machine}, {place}, and is {name} already")
 }
 
-/// Waits, with a timeout, until the connection to this boot has left the pool.
+/// Waits, with a timeout, until the connection to the agent process with this `boot_id` has left
+/// the pool.
 async fn wait_for_disconnect(mesh: &Mesh, peer: NodeId, start: BootId) {
     let gone = async {
         while mesh.peer(peer).is_some_and(|p| p.hello.boot_id() == Some(start)) {
@@ -237,20 +240,21 @@ mod tests {
         ([10, 0, 0, n], 4747).into()
     }
 
-    /// After one member accepts a clone, all know the clone's boot as the live one. They must still
-    /// probe for the original.
+    /// After one member accepts a clone, gossip lists the clone as the live process. The members
+    /// must still probe for the original.
     #[test]
     fn live_clone_does_not_hide_the_original() {
         assert_eq!(addresses_to_probe(&[at(3), at(4)], true, &[at(9)], at(9)), [at(3), at(4)]);
         assert_eq!(addresses_to_probe(&[at(3)], false, &[at(9)], at(9)), [at(3)]);
     }
 
-    /// One of the node's networks may be unreachable from here, and probing it would delay the
-    /// hello.
+    /// The addresses of an agent already known to be alive are skipped, because one of them could
+    /// be unreachable from here and probing it would delay the handshake.
     #[test]
     fn own_addresses_of_the_known_boot_are_not_probed() {
         assert_eq!(addresses_to_probe(&[at(3), at(4)], true, &[at(3), at(4)], at(3)), []);
-        // After a restart, gossip still reports the previous boot.
+        // After a restart, gossip still lists the previous agent process, so the node's other
+        // addresses are probed.
         assert_eq!(addresses_to_probe(&[at(3), at(4)], false, &[at(3), at(4)], at(3)), [at(4)]);
     }
 }

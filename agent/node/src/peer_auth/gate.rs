@@ -111,8 +111,8 @@ impl Gate for NodeGate {
             Some(MembershipState::Member) => {
                 accept_if_unique(&detector(), peer, hello, remote).await
             }
-            // The peer rejoined through a node whose membership had already ended. Report that,
-            // since the peer already knows about its own earlier leave.
+            // The peer rejoined, but was admitted by a node that was no longer a member. Give that
+            // as the reason, since the peer already knows about its own earlier leave.
             Some(MembershipState::Left(_))
                 if has_unknown_admission(&membership.replica, &hello.proof).await =>
             {
@@ -150,7 +150,8 @@ impl Gate for NodeGate {
         tokio::spawn(async move {
             let name = membership.roster().name_of(&peer);
             match refusal.code {
-                // The peer has left or is still joining, which is reported as an event anyway.
+                // Log at debug level only: the peer has left or is still joining, and both are
+                // reported as events anyway.
                 RefusalCode::Standalone => debug!("{name} does not take this node in: {refusal}"),
                 _ => {
                     if let Some(repeated) = refusals.record((peer, refusal.to_string())) {

@@ -17,10 +17,11 @@ use tracing::warn;
 use crate::admission::last_membership::PROOF_CHANGES_MAX;
 use crate::replica::ReplicaHandle;
 
-/// Merges the admissions in a proof that were written by a current member, and a node's objection
-/// to its pending removal. The roster is re-read after each change: a genuine admission may belong
-/// to another cluster or name a node that has since been removed, and such a node must not admit
-/// the next one.
+/// Merges the valid changes of a peer's membership proof: admissions written by a current member,
+/// and a node's objection to its pending removal.
+///
+/// The roster is re-read after each change. A genuine admission can belong to another cluster or
+/// name a node that has since been removed, and such a node must not admit the next one.
 pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
     for bytes in proof.iter().take(PROOF_CHANGES_MAX) {
         let Ok(change) = SignedChange::verify(Arc::from(bytes.as_slice())) else { return };
@@ -38,7 +39,7 @@ pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
     }
 }
 
-/// Whether the peer's own admission, the last change of its proof, is unknown here. After
+/// Returns whether the peer's own admission, the last change of its proof, is unknown here. After
 /// [`merge_proof`], this means that its writer was not allowed to admit nodes.
 pub(super) async fn has_unknown_admission(replica: &ReplicaHandle, proof: &[ByteBuf]) -> bool {
     let shown = proof.iter().take(PROOF_CHANGES_MAX).next_back();
@@ -74,7 +75,8 @@ pub(super) async fn refuse_non_member(
     proof: &[ByteBuf],
 ) -> Refusal {
     let message = "this node has not heard of an admission of yours";
-    // The peer's own admission is last, preceded by that of the node that admitted it.
+    // Walk the admission chain backwards: the peer's own admission is last, preceded by that of the
+    // node that admitted it.
     for bytes in proof.iter().take(PROOF_CHANGES_MAX).rev() {
         let Ok(change) = SignedChange::verify(Arc::from(bytes.as_slice())) else { break };
         let writer = change.dot.writer.node;
@@ -125,8 +127,8 @@ mod tests {
         Keypair::from_seed([n; 32])
     }
 
-    /// A replica written by one node, whose changes are returned as proof bytes. The cluster was
-    /// created by `founder` at time 1.
+    /// Produces membership proofs as one node would write them. The cluster was created by
+    /// `founder` at time 1.
     struct ProofWriter(Replica, Clock);
 
     impl ProofWriter {

@@ -1,5 +1,5 @@
-//! Handles the evidence in a refusal from a dialled peer: the end of this node's membership, of its
-//! admitter's, or of the peer's own.
+//! Handles the evidence in a refusal from a dialled peer. It can prove that one of three
+//! memberships has ended: that of this node, of the node that admitted it, or of the peer.
 //!
 //! Evidence from non-members, including removed nodes, is never merged.
 
@@ -18,7 +18,7 @@ use crate::admission::last_membership::PROOF_CHANGES_MAX;
 use crate::membership::{Members, MembershipRejectionReason, MembershipRejections};
 use crate::replica::ReplicaHandle;
 
-/// Processes refusals on behalf of this member.
+/// Processes the refusals that this node receives when it dials peers.
 pub(super) struct RejectionHandler {
     pub(super) datacenter: DataCenterId,
     pub(super) members: Members,
@@ -42,8 +42,9 @@ impl RejectionHandler {
         }
     }
 
-    /// Merges the changes that ended this node's membership, if the peer is a member. Their writer
-    /// need not be known here, since it may have joined while this node was out of contact.
+    /// Handles a peer's proof that this node has left or was removed. The changes are merged if the
+    /// peer is a member. Their writer need not be known here, since it could have joined while this
+    /// node was out of contact.
     async fn handle_own_end(&self, peer: NodeId, changes: Vec<SignedChange>) {
         let roster = self.members.roster();
         if changes.is_empty() {

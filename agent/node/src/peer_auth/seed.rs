@@ -1,4 +1,5 @@
-//! Serves join connections as a seed, and implements the admission transport on the mesh.
+//! Serves connections from nodes that want to join the cluster through this node (their seed), and
+//! implements the admission transport on the mesh.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,18 +26,19 @@ use crate::membership::{Members, MembershipRejections};
 use crate::node::Node;
 use crate::peer_auth::duplicate_identity::DuplicateDetector;
 
-/// Timeout for probing a member that is to be replaced.
+/// Timeout for probing a member whose name a joining node wants to take over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time allowed for a host to return after its leave message, for example for a reboot.
+/// How long after its leave message a host is still expected to come back, for example from a
+/// reboot.
 const RESTART_MAX: Duration = Duration::from_secs(300);
 
-/// Maximum number of distinct (source, reason) pairs logged for rejected joiners. Unauthenticated
-/// peers may use hundreds of addresses.
+/// Maximum number of distinct (source, reason) pairs logged for rejected join attempts. It is
+/// capped because unauthenticated peers can use hundreds of addresses.
 const REFUSAL_LOG_KEYS_MAX: usize = 8;
 
-/// Serves joiners for the lifetime of the mesh. Each is dialled back from a new socket created by
-/// `bind`.
+/// Serves joining nodes for the lifetime of the mesh. Each is dialled back from a new socket
+/// created by `bind`.
 pub async fn serve_joiners(
     node: Arc<Node>,
     clock: Clock,
@@ -120,7 +122,7 @@ impl AdmissionTransport for MeshAdmissionTransport {
             if let Ok(connection) = &dialled {
                 connection.close(CloseCode::Done.number().into(), b"reached");
             }
-            // The caller may have stopped waiting.
+            // Ignore the send error, which only means that the caller has stopped waiting.
             let _ = result_tx.send(dialled.map(drop).map_err(|error| error.to_string()));
             temporary_mesh.shutdown(CloseCode::Done, "done").await;
         });
@@ -151,7 +153,8 @@ impl AdmissionTransport for MeshAdmissionTransport {
 
     async fn presence(&self, member: NodeId) -> Presence {
         if !self.rejections.persistent().is_empty() {
-            // The member may be alive among the nodes that reject this node.
+            // Some nodes reject this node, so it sees only part of the cluster. The member could be
+            // alive in the other part.
             return Presence::Lately("other nodes do not take in the one that was asked".into());
         }
         let standing = self.members.status(&member);

@@ -114,7 +114,7 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
     node.notices().set(NoticeKind::Joins, None);
 }
 
-/// Sleeps for the backoff of attempt `before`, and increments the counter.
+/// Sleeps for the backoff delay of this `attempt`, and increments the counter.
 async fn pause(waits: Backoff, before: &mut u32) {
     tokio::time::sleep(waits.jittered_wait(*before, rand::random())).await;
     *before = before.saturating_add(1);
@@ -155,11 +155,11 @@ async fn read(path: &Path) -> Result<String, String> {
     text::decode_text(bytes).map_err(|error| error.to_string())
 }
 
-/// Whether a retry may succeed without any change on this host.
+/// Returns whether a retry could succeed without any change on this host.
 fn is_transient(error: &NodeError) -> bool {
     match error {
         NodeError::Join(JoinError::Refused { refusal, .. }) => refusal.is_transient(),
-        // A host may be given its name while it starts.
+        // A missing name counts as transient, because the host name can be set later during boot.
         NodeError::Join(_) | NodeError::Store(_) | NodeError::Nameless(_) => true,
         _ => false,
     }

@@ -10,7 +10,7 @@ use peerage_types::skew::ClockOff;
 /// The reason why a write failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum WriteFailure {
-    /// A rule forbids the write.
+    /// The write violates a validation rule or limit.
     #[error(transparent)]
     Rule(#[from] WriteError),
     /// The local clock, which would timestamp the write, is too far off.
@@ -19,8 +19,8 @@ pub enum WriteFailure {
     /// The write could not be stored on disk.
     #[error("it could not be put on disk: {0}")]
     Disk(Arc<str>),
-    /// The node is leaving the cluster, or its agent is stopping. The write may or may not have
-    /// been applied.
+    /// The node is leaving the cluster, or its agent is stopping. It is unknown whether the write
+    /// was applied.
     #[error("this node is leaving the cluster, or its agent is stopping")]
     Stopping,
 }

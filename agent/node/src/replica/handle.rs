@@ -21,19 +21,20 @@ use super::views::Views;
 /// A summary of the replica's state, which is reported to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// The digest of what is on disk.
+    /// The digest of the changes stored on disk.
     pub digest: String,
     /// Storage usage and quota.
     pub room: QuotaUsage,
     /// Number of writers in the version vector.
     pub writers: usize,
-    /// Number of their changes that are on disk or superseded.
+    /// Total number of changes, across all writers, that are on disk or superseded.
     pub changes: u64,
     /// Number of completed GC rounds.
     pub cuts: u64,
     /// The node whose changes use the most storage, and their size in bytes.
     pub largest_writer: Option<(NodeId, usize)>,
-    /// Whether further changes from that node are rejected ([`Replica::is_flooded_by`]).
+    /// Whether further changes from the largest writer are rejected for exceeding the quota
+    /// ([`Replica::is_flooded_by`]).
     pub is_flooded: bool,
     /// Nodes that equivocated by signing two different changes with the same id
     /// ([`Replica::equivocators`]).
@@ -46,10 +47,11 @@ pub(super) type Query = Box<dyn FnOnce(&Replica) -> Deferred + Send>;
 /// Edits that are written together, each document at most once.
 pub type Edits = Vec<(Path, Edit)>;
 
-/// Decides what to write; `None` if nothing is to be written.
+/// A closure that computes a transaction's edits from the current state. It returns `None` to write
+/// nothing.
 pub(super) type Decision = Box<dyn FnOnce(&Replica, &Views) -> Option<Edits> + Send>;
 
-/// Writes that are on this node's disk.
+/// The result of a write that is stored on this node's disk.
 #[derive(Debug)]
 pub struct AcknowledgedWrite {
     /// The result of each edit, in order.
@@ -61,7 +63,7 @@ pub struct AcknowledgedWrite {
 /// The reason why a transaction failed. Nothing was written.
 #[derive(Debug)]
 pub enum TransactionError<E> {
-    /// The decision closure returned an error.
+    /// The transaction's closure returned an error.
     Decided(E),
     /// The write failed.
     Failed(WriteFailure),
@@ -80,24 +82,24 @@ pub(super) struct PushInfo {
     pub(super) from: NodeId,
     /// The id of the sender's GC watermark.
     pub(super) floor: u64,
-    /// Whether the sender waits for a receipt.
+    /// Whether the sender waits for a confirmation that the changes are stored.
     pub(super) receipt: bool,
 }
 
-/// A request to the task.
+/// A request to the replica task.
 pub(super) enum Request {
     Transact {
         decision: Decision,
         actor: Actor,
         receipt: bool,
-        /// Gets `None` if the decision was not to write.
+        /// Receives the outcome, which is `None` if the closure chose to write nothing.
         reply: oneshot::Sender<Result<Option<AcknowledgedWrite>, WriteFailure>>,
     },
     Merge {
         changes: Vec<SignedChange>,
         relay: bool,
-        /// Whether each change is a self-contained proof, which takes effect even if other changes
-        /// of its commit are missing.
+        /// Whether the changes are membership proofs. Each then takes effect on its own, even if
+        /// other changes of its commit are missing.
         proof: bool,
         push: Option<PushInfo>,
         reply: oneshot::Sender<Result<bool, WriteFailure>>,
@@ -298,8 +300,8 @@ impl ReplicaHandle {
         self.send_merge(changes, relay, false, Some(push)).await
     }
 
-    /// Like [`ReplicaHandle::merge`], for changes that are each a self-contained proof. The roster
-    /// applies them immediately, even if the rest of their commits never arrives.
+    /// Like [`ReplicaHandle::merge`], for changes that prove an admission or a departure. The
+    /// roster applies each immediately, even if the rest of its commit never arrives.
     ///
     /// # Errors
     /// [`WriteFailure`].
@@ -384,15 +386,16 @@ impl ReplicaHandle {
             self.send_request(Request::Compact { reply }).await?;
             let step = outcome.await.map_err(|_| WriteFailure::Stopping)??;
             forgotten += step;
-            // Do not wait for changes that are superseded in the meantime.
+            // A partial step means that the history is empty. Stop, rather than chase changes that
+            // become history in the meantime.
             if step < EVICTIONS_MAX as u64 {
                 return Ok(forgotten);
             }
         }
     }
 
-    /// Waits a few seconds at most after a session was deferred by another member's large sync.
-    /// Returns whether `peer` may retry.
+    /// Waits at most a few seconds for another member's large sync to finish. Returns whether the
+    /// postponed sync with `peer` can be retried.
     pub async fn wait_for_sync_turn(&self, peer: NodeId) -> bool {
         self.sync_limiter.wait_for_turn(peer).await
     }
@@ -433,7 +436,7 @@ impl ReplicaHandle {
     ) -> Result<T, WriteFailure> {
         let (reply, outcome) = oneshot::channel();
         let query: Query = Box::new(move |replica| {
-            // The caller may have gone away.
+            // Ignore the send error, which only means that the caller has gone away.
             let _ = reply.send(query(replica));
             Box::new(|_| {})
         });
@@ -441,7 +444,8 @@ impl ReplicaHandle {
         outcome.await.map_err(|_| WriteFailure::Stopping)
     }
 
-    /// Returns a watch on the views as of the last commit.
+    /// Returns a watch on the derived views (roster, access policy and others) as of the last
+    /// commit.
     pub fn views(&self) -> watch::Receiver<Views> {
         self.views.clone()
     }

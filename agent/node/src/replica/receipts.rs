@@ -8,7 +8,7 @@ use peerage_types::id::NodeId;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// The replication receipts of the changes that callers are waiting for.
+/// Tracks which nodes have confirmed storing the changes that callers are waiting for.
 #[derive(Debug, Default)]
 pub struct Receipts {
     /// For each change, how many callers wait for it, and which nodes sent a receipt.
@@ -27,8 +27,8 @@ struct ReplicatedChanges {
 }
 
 impl Receipts {
-    /// Collects the receipts of these changes until the guard is dropped. A node counts once it has
-    /// all of them.
+    /// Starts collecting storage confirmations for the changes with these ids, until the guard is
+    /// dropped. A node counts once it has confirmed all of them.
     pub fn expect(self: &Arc<Self>, dots: BTreeSet<Dot>) -> PendingReceipts {
         let mut waiting = self.lock_waiting();
         dots.iter().for_each(|dot| waiting.entry(*dot).or_default().0 += 1);
@@ -41,8 +41,8 @@ impl Receipts {
         let (mut waiting, mut elsewhere) = (self.lock_waiting(), self.lock_replicated());
         for dot in dots {
             waiting.entry(dot).and_modify(|(_, nodes)| _ = nodes.insert(node));
-            // A version vector covers a contiguous prefix, so it cannot record a receipt that would
-            // leave a gap.
+            // Advance the version vector only for the next change in sequence, because a vector
+            // cannot represent a gap.
             if elsewhere.seen.seen(&dot.writer) + 1 == dot.seq {
                 elsewhere.seen.raise(dot.writer, dot.seq);
             }
@@ -125,8 +125,8 @@ impl PendingReceipts {
         all
     }
 
-    /// Waits until `enough` holds for the nodes that have confirmed all changes, or until the
-    /// deadline. Returns those nodes.
+    /// Waits until the set of nodes that have confirmed all changes satisfies `is_enough`, or until
+    /// the deadline. Returns those nodes.
     pub async fn wait_until(
         &self,
         deadline: Instant,

@@ -46,7 +46,7 @@ const SNAPSHOT_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// missing.
 const DEFERRED_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Maximum number of verified frames per session that wait to be merged.
+/// Maximum number of verified frames that a sync session queues for merging.
 const FRAMES_AHEAD: usize = 4;
 
 /// A queue of outgoing frames for peers.
@@ -124,8 +124,9 @@ pub async fn handle_push<B: Outbox>(
             let VerifiedChanges { dots, new } = replica.verify_new(from, changes).await?;
             let mut owed: BTreeMap<NodeId, Vec<Dot>> = BTreeMap::new();
             for dot in dots.iter().filter(|_| receipt) {
-                // The sender may be waiting for another node's change, if its own write repeated
-                // the existing value.
+                // Send the receipt to the pushing node as well as to the change's writer. If the
+                // pusher's own write repeated an existing value, it is waiting for the receipts of
+                // that older change.
                 for node in BTreeSet::from([dot.writer.node, from]) {
                     owed.entry(node).or_default().push(*dot);
                 }
@@ -151,8 +152,8 @@ pub async fn handle_push<B: Outbox>(
     Ok(())
 }
 
-/// Waits briefly for `is_reached` to hold, because the changes that it needs may be in flight on
-/// another connection. Returns whether it holds.
+/// Waits briefly for `is_reached` to become true, because the changes that it needs could still be
+/// in flight on another connection. Returns whether it became true.
 async fn wait_briefly_for(
     replica: &ReplicaHandle,
     is_reached: impl Fn(&Replica) -> bool + Clone + Send + 'static,
@@ -186,8 +187,8 @@ pub struct SessionReport {
     pub claims_more: bool,
 }
 
-/// Runs one anti-entropy session on a stream. Both sides run the same code. `stands` checks whether
-/// the other members confirm the GC watermark with the given id.
+/// Runs one anti-entropy session on a stream. Both sides run the same code. `confirm_watermark`
+/// checks whether the other members confirm the GC watermark with the given id.
 ///
 /// # Errors
 /// [`SyncError`]; changes merged so far are kept, and the next session syncs the rest.
@@ -227,7 +228,8 @@ where
         theirs = exchange_summaries(&mut send, &mut recv, &ours).await?;
     }
     let resyncs = ours.floor < theirs.floor;
-    // Resyncing to a forged GC watermark would lose data irrecoverably.
+    // Have the other members confirm the peer's GC watermark first, because resyncing to a forged
+    // one would lose data irrecoverably.
     if resyncs && !has_lost && !stands(theirs.floor.id).await {
         return Err(SyncError::Alone);
     }
@@ -293,7 +295,8 @@ where
         };
         let kept = replica.read(|replica| replica.durable_vector().clone()).await?;
         let _ = kept_here.send(kept);
-        // A peer that resyncs must first verify and store the whole snapshot.
+        // Allow more time if the peer is doing a full resync, because it must first verify and
+        // store the whole snapshot.
         let read_timeout = if ours.floor > theirs.floor { RESYNC_TIMEOUT } else { FRAME_TIMEOUT };
         match read_with_timeout(&mut recv, read_timeout).await? {
             SyncFrame::Kept(vector) => {
@@ -380,8 +383,8 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
         return Err(SyncError::Abridged);
     }
     replica.apply_snapshot(holdings).await?;
-    // A concurrent GC round may have advanced this node just as far. The snapshot was then not
-    // applied, and the peer must not assume that it was.
+    // Check that the snapshot took effect. It is skipped if a concurrent GC round has already
+    // advanced this node as far, and the peer must then not assume that this node has its changes.
     let has_all = move |replica: &Replica| {
         let (durable, floor) = (replica.durable_vector(), replica.stored_gc_watermark());
         vector.iter().all(|(writer, seq)| durable.seen(writer) >= *seq || floor.has_closed(writer))
@@ -412,14 +415,16 @@ async fn receive_changes<R: AsyncRead + Unpin>(
             }
         }
     };
-    // Verified changes are merged even if the session breaks off.
+    // Use `join`, not `try_join`, so that verified changes are merged even if reading fails.
     let (read, untaken) = tokio::join!(reading, merge_all(waiting, replica));
     let (UnmergedChanges { late, flooding }, (received, seen)) = (untaken?, read?);
-    // All dependencies of these changes have arrived by now, unless the peer omitted them.
+    // Retry the deferred changes. All their dependencies have arrived by now, unless the peer
+    // omitted them.
     if !late.is_empty() && !replica.merge(late, false).await? {
         return Err(SyncError::Abridged);
     }
-    // Quota may be free again by now, but rejected changes must not be marked as seen.
+    // Leave out the writers whose changes were rejected for exceeding the quota. Those changes must
+    // not be marked as seen, even if quota has been freed since.
     let taken = seen.vector.iter().filter(|(writer, _)| !flooding.contains(*writer));
     let vector = Vec::from_iter(taken.map(|(writer, seq)| (*writer, *seq))).into();
     Ok((received, replica.merge_peer_vector(ProvenVector { vector, ..seen }).await?))
@@ -429,11 +434,13 @@ async fn receive_changes<R: AsyncRead + Unpin>(
 struct UnmergedChanges {
     /// Changes whose dependencies are missing.
     late: Vec<SignedChange>,
-    /// Writers that are far over their quota. This is not the peer's fault.
+    /// Writers whose changes were rejected because they are far over their quota. The peer that
+    /// relayed them is not at fault.
     flooding: BTreeSet<Writer>,
 }
 
-/// Merges the changes of a session's frames. Frames that wait together share a commit.
+/// Merges the changes from a session's frames. Frames that are queued at the same time are stored
+/// in one commit.
 async fn merge_all(
     mut frames: mpsc::Receiver<Vec<SignedChange>>,
     replica: &ReplicaHandle,
@@ -561,8 +568,8 @@ mod tests {
         }
     }
 
-    /// `settings set --wait all` with a value that another node had already set would time out if
-    /// the receipts went only to that node.
+    /// When a write repeats a value that another node already set, `settings set --wait all` waits
+    /// for that node's change. It would time out if receipts went only to the original writer.
     #[tokio::test]
     async fn receipts_go_to_both_the_writer_and_the_pusher() {
         let [me, writer, waiting] = [1, 2, 3].map(|n| key(n).node_id());

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum time that a member waits for other large syncs. It then syncs concurrently, so that a
-/// slow peer cannot block it forever. Each further waiting member is delayed by this much more.
+/// slow peer cannot block it forever. The n-th waiting member waits n times as long.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Tracks the large inbound syncs in progress.
@@ -20,7 +20,8 @@ pub(super) struct SyncLimiter(watch::Sender<State>);
 #[derive(Debug, Default)]
 struct State {
     in_progress: usize,
-    /// Members that were deferred and have had no session since, with the end of their wait.
+    /// The members whose sync was postponed and has not run since, each with the time at which its
+    /// wait ends.
     waiting: BTreeMap<NodeId, Instant>,
 }
 
@@ -30,7 +31,7 @@ pub(super) struct SyncPermit(Arc<SyncLimiter>);
 
 impl SyncLimiter {
     /// Admits a sync from `peer`, with a permit if it is large. Returns `None` if it is large and
-    /// must [wait](Self::until_turn_of) for another one.
+    /// must [wait](Self::wait_for_turn) for another one.
     pub(super) fn try_begin(
         self: &Arc<Self>,
         peer: NodeId,
@@ -51,8 +52,8 @@ impl SyncLimiter {
         may.then(|| is_large.then(|| SyncPermit(self.clone())))
     }
 
-    /// Waits up to [`WAIT_MAX`] until no large sync is running or the deferred peer's wait has
-    /// ended. Returns whether the peer may retry.
+    /// Waits up to [`WAIT_MAX`] until no large sync is running or the wait of `peer` has ended.
+    /// Returns whether the sync with `peer` can be retried.
     pub(super) async fn wait_for_turn(&self, peer: NodeId) -> bool {
         let mut state = self.0.subscribe();
         let Some(end) = state.borrow().waiting.get(&peer).copied() else { return true };

@@ -47,7 +47,8 @@ pub trait Outlet: Send + 'static {
     /// Notifies local watchers of changes.
     fn tell(&mut self, changes: &[SignedChange]);
 
-    /// Notifies local watchers of trials that expired without confirmation.
+    /// Notifies local watchers of trial changes (`settings try`) that expired without being
+    /// confirmed.
     fn tell_ended(&mut self, trials: &[SignedChange]);
 }
 
@@ -150,13 +151,14 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 self.handle_requests(gathered);
                 some > 0
             }
-            // The caller then runs `next`, which reports overdue changes and sends due pushes.
+            // On timeout, the caller runs `next_output`, which reports overdue changes and sends
+            // the pushes that are due.
             () = sleep_or_pend(wait) => true,
         }
     }
 
-    /// Returns the pipeline's next output. Changes that timed out waiting for the rest of their
-    /// commit are reported without it.
+    /// Returns the pipeline's next action. A received change that has waited too long for the other
+    /// changes of its commit is first reported without them.
     async fn next_output(
         &mut self,
         gathered: &mut Vec<Request>,
@@ -234,8 +236,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             Request::Merge { push: Some(PushInfo { receipt: false, .. }), .. } => {
                 self.pacing.push()
             }
-            // A read also ends the group-commit delay, because what it returns should survive a
-            // stop.
+            // All other requests end the group-commit delay. That includes reads, because the data
+            // that they return should be on disk.
             _ => self.pacing.hurry(),
         }
         let (pipeline, now) = (&mut self.pipeline, self.clock.now());
@@ -306,7 +308,7 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         }
     }
 
-    /// Runs the decision closure and writes its edits.
+    /// Runs a transaction's closure and writes the edits that it returns.
     fn transact(
         &mut self,
         decision: Decision,
@@ -339,8 +341,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             false => self.views.borrow().after(replica, changed),
         };
         let floor = replica.stored_gc_watermark().version().id;
-        // Flush the batch before the views change. A member removed by this commit only gets the
-        // first push after that, which must contain its removal.
+        // Send the pending batch before publishing the new views. A member removed by this commit
+        // gets only one more push after that, and that push must contain its removal.
         if !ask.is_empty() || floor != self.bundle.1 {
             self.push_bundle();
             self.bundle.1 = floor;
@@ -405,7 +407,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     }
 }
 
-/// Generates a random incarnation for a new writer.
+/// Generates a random incarnation, the number that distinguishes this node's change sequence from
+/// its earlier ones.
 pub(crate) fn new_incarnation() -> u64 {
     Writer::tagged_incarnation(rand::random())
 }
@@ -507,7 +510,8 @@ mod tests {
         assert!(answer == 7 && acknowledged.written.is_empty() && !views.has_changed().unwrap());
     }
 
-    /// A disk so slow that a push batch waits longer than the next commit takes.
+    /// A disk with 50 ms commits, slow enough that a batch of pushes is still pending when the next
+    /// commit ends.
     struct SlowDisk;
 
     impl Disk for SlowDisk {

@@ -1,4 +1,5 @@
-//! Verifies the signatures of changes from a peer, within the rate limits of [`verifier`](super::verifier).
+//! Verifies the signatures of changes from a peer, within the rate limits of
+//! [`ChangeVerifier`](super::verify::ChangeVerifier).
 
 use std::sync::PoisonError;
 
@@ -10,14 +11,14 @@ use serde_bytes::ByteBuf;
 use super::error::SyncError;
 use super::handle::ReplicaHandle;
 
-/// Maximum number of changes verified inline. The changes of one commit share a signature, so this
-/// is faster than a handoff to another thread.
+/// Maximum number of changes verified on the calling thread. The changes of one commit share a
+/// signature, so for this many it is faster than a handoff to another thread.
 pub(super) const INLINE_VERIFY_MAX: usize = 64;
 
 /// The changes received from a peer, after verification.
 #[derive(Debug, Default)]
 pub(super) struct VerifiedChanges {
-    /// The dots of all received changes.
+    /// The ids of all received changes, including those already on disk.
     pub(super) dots: Vec<Dot>,
     /// The verified changes that were not already on disk.
     pub(super) new: Vec<SignedChange>,
@@ -47,8 +48,8 @@ impl ReplicaHandle {
         let look_up = move |replica: &Replica| {
             let stored =
                 |bytes: &ByteBuf| UnverifiedHeader::peek(bytes).filter(|it| replica.has_stored(it));
-            // An honest peer sends changes in order. If the first and last are new, looking up the
-            // rest is not worthwhile.
+            // An honest peer sends changes in order. If the first and last are new, so are the
+            // rest, and the duplicate lookup can be skipped.
             let mut ends = changes.first().into_iter().chain(changes.last());
             if is_light_sender && ends.all(|bytes| stored(bytes).is_none()) {
                 return (Vec::new(), changes);

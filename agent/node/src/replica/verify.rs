@@ -26,8 +26,8 @@ const RATE_LIMIT: RateLimit = RateLimit { per_second: 5_000.0, burst: 200_000.0 
 /// separately.
 const CHUNK_MAX: usize = 256;
 
-/// Fraction of its token bucket that a peer may use before all its changes are checked for
-/// duplicates first.
+/// Fraction of its token bucket that a peer can use up before it counts as a heavy sender. Each
+/// change from a heavy sender is checked for being a duplicate before it is verified.
 const DEDUP_THRESHOLD: f64 = 0.1;
 
 /// Verifies changes from peers, with a rate limit per peer.
@@ -61,8 +61,8 @@ impl ChangeVerifier {
         self.clock.now().mono
     }
 
-    /// Waits until the peer's bucket is out of debt, then takes `count` tokens. Returns whether the
-    /// bucket is still nearly full.
+    /// Waits until the peer's token bucket has a token, then takes `count` tokens, going into debt
+    /// if necessary. Returns whether the bucket is still nearly full.
     pub(super) async fn admit(&self, bucket: &mut TokenBucket, count: usize) -> bool {
         bucket.refill(RATE_LIMIT, self.now());
         while !bucket.has_one() {
@@ -86,7 +86,8 @@ impl ChangeVerifier {
             }
             let _place = self.permit.acquire().await;
             if self.clock.is_simulated() {
-                // A second thread would make the simulation nondeterministic.
+                // Verify inline in a simulation, because a second thread would make it
+                // nondeterministic.
                 all.extend(verify_changes(chunk)?);
                 yield_now().await;
                 continue;

@@ -23,8 +23,8 @@ pub trait View: PartialEq + Sized {
     /// Builds the view from the replica.
     fn of(replica: &Replica) -> Self;
 
-    /// Returns the view updated for the `changed` documents. The view [`reads`](Self::reads) each
-    /// of them.
+    /// Returns the view updated for the `changed` documents. The caller passes only paths for which
+    /// [`reads`](Self::reads) is true.
     fn after(&self, replica: &Replica, changed: &BTreeSet<&Path>) -> Self;
 }
 
@@ -110,7 +110,7 @@ pub struct Views {
     pub roster: Arc<Roster>,
     /// The access control policy.
     pub access: Arc<Access>,
-    /// The key epochs for sealed secrets.
+    /// The generations (epochs) of the key that encrypts secrets.
     pub epochs: Arc<Epochs>,
     /// The certificates.
     pub certs: Arc<Catalog>,

@@ -15,7 +15,8 @@ use tokio::sync::Semaphore;
 
 use super::{ApiResult, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
 
-/// Maximum number of concurrent fan-out queries. Each uses a session on every member.
+/// Maximum number of concurrent queries that are sent to all members. Each query opens a stream to
+/// every member.
 const FAN_OUTS_MAX: usize = 8;
 
 /// Maximum number of concurrent backups. Each needs as much disk space as the journal.

@@ -27,7 +27,7 @@ async fn apply(
 ) -> ApiResult<Applied> {
     let ApplyDocuments { documents, prune, dry_run, wait, timeout } = request;
     let wanted = documents.into_iter().map(document_edit).collect::<ApiResult<Edits>>()?;
-    // An empty path would mean all documents.
+    // Parsing rejects an empty path, which would otherwise prune all documents.
     let prune = prune.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
     let prune = prune.map_err(|e| bad_name(&e))?;
     let edits = move |replica: &Replica, sight: &VisibilityFilter| {
@@ -68,8 +68,8 @@ async fn apply(
     Ok(Applied { changes, ..summarize(done, dry_run, wait, sight) })
 }
 
-/// Returns the path to report for a changed document. Pruned paths are redacted if necessary,
-/// because the caller did not supply them.
+/// Returns the path to report for a changed document. The path of a pruned document is redacted if
+/// the caller is not allowed to see it, because it did not come from the request.
 fn reported_path(path: &Path, is_pruned: bool, sight: &VisibilityFilter) -> String {
     if is_pruned { sight.redact_path(path.as_str()) } else { path.as_str() }.to_owned()
 }

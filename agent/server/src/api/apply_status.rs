@@ -26,7 +26,7 @@ impl Serve<ListApplyStatus> for Agent {
         if !matches!(caller, Caller::Forwarded(_)) {
             let asked = format!("effects/{}", url_encoded(path.as_str(), true));
             let reported = self.list_from_members(caller, &asked, |_| true).await.into_iter();
-            // A member may report only its own status.
+            // Discard any status that a member reports on behalf of another node.
             let reported =
                 reported.filter(|(from, effect): &(_, NodeApplyStatus)| effect.id == *from);
             effects.extend(reported.map(|(_, effect)| effect));
@@ -57,8 +57,8 @@ impl Serve<ListApplyStatus> for Agent {
     }
 }
 
-/// Redacts a consumer whose document the caller may not read, and an error about such a document.
-/// These errors start with the document's path.
+/// Redacts the names of documents that the caller cannot read from one apply-status entry. Such a
+/// name can appear as the consumer of the setting, or at the start of the error message.
 fn redact(one: &mut Use, replica: &Replica, sight: &VisibilityFilter) {
     let is_hidden = |text: &str| {
         let is_document = Path::setting(text).is_ok_and(|path| replica.document(&path).is_some());
@@ -110,8 +110,8 @@ impl Agent {
         let (stamp, exists, approved) =
             require_membership(&self.node)?.replica.read(look).await.map_err(write_error)?;
         let mut uses = self.programs.uses(path, stamp, exists);
-        // Report a missing approval now: consumers would notice it only when they next need the
-        // secret.
+        // Report here if the destination of the document's secrets is not approved. The programs
+        // that use a secret would report that only when they next need it.
         let why = approved.err().map(|error| error.to_string());
         let why = why.filter(|why| uses.iter().all(|one| one.why.as_ref() != Some(why)));
         uses.extend(why.map(|why| Use {

@@ -1,4 +1,5 @@
-//! Lists and approves the destinations of secrets that are withheld (`peerage_model::approval`).
+//! Handlers that list and approve pending secret destinations. A secret is not sent to a
+//! destination until that is approved (`peerage_model::approval`).
 
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingApproval};
 use peerage_api::settings::WriteOutcome;
@@ -26,7 +27,8 @@ impl Serve<ListPendingApprovals> for Agent {
         let roster = membership.roster();
         let list = move |replica: &Replica| {
             let to_api = |pending: Pending| {
-                // A certificate can have an imported key on each node.
+                // Deduplicate the names: a certificate can have one imported key per node, all with
+                // the same name.
                 let mut secrets = Vec::from_iter(pending.secrets.iter().map(ToString::to_string));
                 secrets.sort();
                 secrets.dedup();
@@ -63,7 +65,8 @@ impl Serve<ApproveDestination> for Agent {
                 let right = Verb::audit(Area::Secrets).on(Resource::Setting(secret.source(&path)));
                 authorize(&sight.policy, &sight.caller, right)?;
             }
-            // A failed deployment would otherwise wait for its backoff.
+            // For a certificate, also request an immediate retry. A deployment that failed for lack
+            // of approval would otherwise wait for its backoff.
             let retry = path.as_str().strip_prefix(CERTS).map(|name| {
                 Slot { name: name.to_owned(), node: None }.edit([Entry::Retry(now_ms)])
             });

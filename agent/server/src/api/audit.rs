@@ -136,8 +136,8 @@ fn summarize_change(change: &SignedChange, views: &Views, now_ms: u64) -> Option
         return if sets("revoked") {
             of_members(format!("revoked the invitation {short}"), None)
         } else if roster.invite(&id).and_then(InviteRecord::issuer) != Some(by) {
-            // The node only recorded another node's invitation, which it had used to admit a
-            // member.
+            // Another node issued this invitation. The audited node only stored a copy when it
+            // admitted a member with it, so omit the entry.
             None
         } else {
             let revoking = invites::is_open(roster, &id, now_ms);
@@ -308,7 +308,7 @@ impl NodeRevert {
         made.filter(is_its).take(INVITES_MAX).collect()
     }
 
-    /// Returns the edits of the next commit.
+    /// Returns the next batch of edits of the revert, as many as fit in one commit.
     fn edits(&self, replica: &Replica, sight: &VisibilityFilter) -> ApiResult<Edits> {
         let log = self.audit_log(replica);
         let revoking = |id| (invite_path(&id), Roster::revoke_edit());

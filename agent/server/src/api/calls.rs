@@ -34,7 +34,7 @@ use super::{Agent, ApiResult, members};
 /// Timeout for a node to accept a call.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between liveness probes of a node that is working on a call.
+/// Interval between liveness probes of a node while it handles a forwarded request.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Timeout for the response body, once the headers have arrived.
@@ -207,7 +207,8 @@ impl Agent {
     /// Fetches the list at an API path from every online member that matches `wanted`, on behalf of
     /// `caller`. Each item is paired with the ID of the member that returned it.
     ///
-    /// Members that do not respond in time are omitted. A forwarded call queries no members.
+    /// Members that do not respond in time are omitted. Returns nothing if the request was itself
+    /// forwarded by another member.
     pub(super) async fn list_from_members<T: DeserializeOwned>(
         &self,
         caller: &Caller,
@@ -289,7 +290,7 @@ enum CallOpenError {
 async fn open(mesh: &Mesh, node: NodeId, head: &CallHead) -> Result<CallStream, CallOpenError> {
     let opened = mesh.open(node, StreamKind::Call).await;
     let (mut send, mut recv) = opened.map_err(|_| CallOpenError::Failed)?;
-    // If the peer declines, the write may fail first. The read then returns the reason.
+    // Ignore a write error. If the peer declined the call, the read below returns the reason.
     let _ = write_frame(&mut send, &head.encode(), CallHead::BYTES_MAX).await;
     match read_frame(&mut recv, CallHead::BYTES_MAX).await {
         Ok(Some(_)) => Ok(tokio::io::join(recv, send)),
@@ -355,7 +356,8 @@ impl IncomingCall {
             let head = read_frame(&mut recv, CallHead::BYTES_MAX).await.ok()??;
             let head = CallHead::decode(&head);
             if let Err(DecodeError::Unknown(_)) = head {
-                // An error means that the member has given up.
+                // The reset fails only if the forwarding member has already given up, so ignore the
+                // result.
                 let _ = send.reset(StreamCode::Unknown.number().into());
             }
             let CallHead { asker } = head.ok()?;

@@ -15,7 +15,8 @@ pub struct ChangeWatcher {
     events: watch::Receiver<u64>,
     guests: watch::Receiver<u64>,
     memberships: watch::Receiver<Option<Arc<Membership>>>,
-    /// Progress of this node's stored replica. `None` if the node is not in a cluster.
+    /// Changes whenever this node stores new replicated data. `None` if the node is not in a
+    /// cluster.
     progress: Option<watch::Receiver<Progress>>,
 }
 

@@ -28,9 +28,9 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// The result of a commit.
 pub(super) struct CommitOutcome {
-    /// The outcome of each edit, without those of reserved paths.
+    /// The outcome of each edit. Edits of internal records (reserved paths) are omitted.
     pub(super) written: Vec<EditOutcome>,
-    /// Whether anything changed, reserved paths included.
+    /// Whether any document changed, including internal records (reserved paths).
     pub(super) has_changes: bool,
     pub(super) wait: WaitOutcome,
 }
@@ -69,7 +69,8 @@ pub(super) async fn transact(
     let has_changes = written.iter().any(|written| written.change.is_some());
     written.retain(|written| !written.path.is_reserved());
     let reached = match &receipts {
-        // A write that changes nothing is on all nodes already.
+        // The write changed nothing, so there is nothing to replicate. Report it as present on all
+        // nodes.
         Some(receipts) if receipts.is_empty() => outcome_on_all_nodes(&membership.roster(), wait),
         Some(receipts) => {
             wait_for_replication(&membership.members, node, sight, wait, deadline, receipts).await
@@ -129,7 +130,8 @@ fn outcome_on_all_nodes(roster: &Roster, wait: Wait) -> WaitOutcome {
     }
 }
 
-/// Returns the replication status of a write for which no receipts were requested.
+/// Returns the replication status of a write that did not wait for acknowledgements from other
+/// nodes.
 pub(super) fn local_outcome(roster: &Roster, wait: Wait) -> WaitOutcome {
     let of = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     let met = wait.needed(of) <= 1;

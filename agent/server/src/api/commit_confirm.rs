@@ -36,7 +36,8 @@ async fn confirm(
             return Err(ApiError::new(ErrorCode::NotFound, message)
                 .hint(format!("`peerage settings history {named}` shows trials that are over")));
         }
-        // The values were validated when the trial started.
+        // Write the trial's values permanently. They need no validation here, because they were
+        // validated when the trial started.
         let mut edit = replica::Edit { if_tag: if_match, ..replica::Edit::default() };
         for (field, value) in fields {
             match value {
@@ -49,8 +50,8 @@ async fn confirm(
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
-/// Returns the current values of the fields that a trial touched. The trial may have expired or
-/// been overwritten since.
+/// Returns the current values of the fields that a trial change touched. They can differ from the
+/// trial's values if it has expired or been overwritten.
 pub(super) fn current_trial_fields(change: &SignedChange, now: Option<&Fields>) -> WrittenChange {
     let touched: BTreeSet<String> = change.touched_fields().map(Field::to_string).collect();
     let now = now.into_iter().flatten().filter(|(field, _)| touched.contains(*field));

@@ -26,8 +26,8 @@ use super::{Agent, ApiResult, List, Serve, members};
 /// Default lifetime of an invitation, in seconds.
 const TTL_DEFAULT_S: u64 = 24 * 3600;
 
-/// Maximum number of addresses per seed. Join Information must stay short enough to paste or read
-/// aloud.
+/// Maximum number of addresses per seed node in an invitation. The limit keeps the invitation
+/// string short enough to paste or read aloud.
 const SEED_ADDRESSES_MAX: usize = 4;
 
 /// State of an invitation that is still valid.
@@ -108,8 +108,8 @@ async fn create(
     })
 }
 
-/// Returns the seeds that a joining node contacts: this node, then other online members. A strict
-/// invitation has only this node.
+/// Returns the seed nodes that a joining node contacts: this node, then other online members. If
+/// `strict` is set, returns only this node.
 fn seeds(
     node: &Node,
     links: &OwnLinks,
@@ -134,8 +134,8 @@ fn seeds(
     std::iter::once(own).chain(others.take(count)).collect()
 }
 
-/// Drops seeds other than this node until the terms fit the size limit. Long names leave less space
-/// for seeds.
+/// Removes seed nodes from the end of an invitation's terms until they fit the size limit. The
+/// first seed, which is this node, is always kept.
 fn trim_seeds_to_fit(mut terms: Terms) -> Terms {
     while !terms.fit() && terms.seeds.len() > 1 {
         terms.seeds.pop();

@@ -1,4 +1,5 @@
-//! Handlers that show and set this node's links, and show the paths to other members.
+//! Handlers that show and set this node's links (the addresses that it advertises), and show the
+//! network paths to other members.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -87,8 +88,8 @@ impl Serve<GetNodeLinks> for Agent {
         }
         let id = id.to_string();
         let found = members::members(&self.node).into_iter().find(|member| member.id == id);
-        // The roster never drops a node, so it is missing only if this node has just left the
-        // cluster.
+        // Nodes are never deleted from the roster, so the lookup fails only if this node has just
+        // left the cluster.
         found.map(|found| peer_links(&self.node, found)).ok_or_else(standalone_error)
     }
 }
@@ -182,8 +183,9 @@ impl Serve<ListReach> for Agent {
             let dials = alive
                 .filter(may_see)
                 .filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
-            // Members that are not connected by then are reported as not measured. The members are
-            // queried in up to two batches, and all must respond within two seconds.
+            // Wait only a third of the timeout, because this request is forwarded to the members in
+            // up to two batches that must all respond within two seconds. Members not connected by
+            // then are reported as not measured.
             let _ = timeout(MEASURE_TIMEOUT / 3, join_all(dials)).await;
             members = listed();
         }
@@ -198,13 +200,14 @@ impl Serve<ListReach> for Agent {
             let to = members.iter().filter(|member| !member.is_self).map(to).collect();
             rows.push(Reach { name: self.node.name(), id: own, to });
         }
-        // The other nodes have the same member list, or soon will, so their pages match.
+        // Forward the same pagination parameters. The other nodes have the same member list, or
+        // soon will, so they return the same page.
         let measure = if request.measure { "&measure=true" } else { "" };
         let after = url_encoded(&after, false);
         let path = format!("reachability?limit={limit}&after={after}{measure}");
         let is_wanted = |member: &Member| members.iter().any(|wanted| wanted.id == member.id);
         let reported = self.list_from_members(caller, &path, is_wanted).await.into_iter();
-        // A member may report only its own row.
+        // Discard any reachability row that a member reports on behalf of another node.
         rows.extend(
             reported.filter(|(from, row): &(_, Reach)| row.id == *from).map(|(_, row)| row),
         );

@@ -64,7 +64,7 @@ fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
     members
 }
 
-/// Counts the members in each state. Much cheaper than [`members`].
+/// Counts the members in each state. Much cheaper than building the full list with [`members`].
 pub(super) fn counts(node: &Node) -> MemberCounts {
     let Some(membership) = node.membership() else { return MemberCounts::default() };
     let (roster, standings) = (membership.roster(), membership.members.statuses());
@@ -243,13 +243,14 @@ impl<'a> MembersSnapshot<'a> {
         let through = self.relay_for(standing, peer.as_ref());
         let path = peer.as_ref().map(|peer| peer.path);
         let clock_ahead_ms = vitals.filter(|_| alive).and_then(|v| v.clock_ahead_ms);
-        // The notices of an offline node are stale.
+        // Show a member's notices only while it is online, because those of an offline node are
+        // outdated.
         let remote_notices =
             self.filter.apply(vitals.filter(|_| alive).map_or(&[], |v| &v.notices));
         let rtt = peer.as_ref().map(|peer| peer.rtt);
         Member {
-            // The handshake provides the version first, but the node metadata takes precedence once
-            // it arrives.
+            // Prefer the version from the gossiped node metadata. Until that arrives, use the
+            // version from the connection handshake.
             version: vitals
                 .and_then(|v| v.version.clone())
                 .or_else(|| peer.as_ref().and_then(|peer| peer.hello.version.clone())),
@@ -309,14 +310,15 @@ impl<'a> MembersSnapshot<'a> {
         }
     }
 
-    /// Returns one line on why a member's name has a suffix, and how to fix it.
+    /// Returns a one-line message if a member's name was given a suffix because another member has
+    /// the same name. The message says how to fix it.
     fn name_clash(&self, member: &roster::Member) -> Option<String> {
         name_clash(member, &self.roster).map(|(what, to_do)| format!("{what}; {to_do}"))
     }
 
-    /// Returns the member that relays for a peer, if any. Either messages are relayed through it,
-    /// or the failure detector heard of the peer through it while the direct connection is
-    /// unresponsive or missing.
+    /// Returns the member through which a peer is reached, if the peer is not reached directly.
+    /// That is the relay of the connection or, if the direct connection is unresponsive or missing,
+    /// the member through which the failure detector last heard of the peer.
     fn relay_for(
         &self,
         standing: Option<&liveness::MemberStatus>,
@@ -376,8 +378,8 @@ fn state_message(
 const ROSTER_NOTICES: [NoticeKind; 3] =
     [NoticeKind::Removal, NoticeKind::Name, NoticeKind::Invitation];
 
-/// Returns whether this node derives a member's notice itself, from its roster or from its own,
-/// newer measurement of the clock offset.
+/// Returns whether this node computes this kind of notice about a member itself, from the roster or
+/// from its own measurement of the clock offset. The member's copy is then redundant.
 fn is_derived_locally(notice: &SharedNotice) -> bool {
     ROSTER_NOTICES.iter().chain(&[NoticeKind::Clock]).any(|kind| notice.kind == kind.as_str())
 }
@@ -386,7 +388,8 @@ fn format_notice(notice: &SharedNotice) -> String {
     format!("{}: {}", notice.kind, notice.message)
 }
 
-/// Explains why a member may not admit nodes, and how to fix it.
+/// Returns a message that explains why a member is not allowed to admit new nodes, and how to fix
+/// that. `None` if it is allowed to.
 pub(super) fn unaccepted_message(member: &roster::Member, roster: &Roster) -> Option<String> {
     let why = roster.why_unaccepted(member)?;
     let name = &member.name;
@@ -396,7 +399,7 @@ pub(super) fn unaccepted_message(member: &roster::Member, roster: &Roster) -> Op
     ))
 }
 
-/// Returns why this node may not admit nodes, or `None` if it may.
+/// Returns why this node is not allowed to admit new nodes, or `None` if it is allowed to.
 pub(super) fn local_unaccepted_reason(me: &NodeId, roster: &Roster) -> Option<String> {
     roster.why_unaccepted(roster.member(me)?)
 }

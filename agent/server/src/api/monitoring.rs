@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use super::redaction::NoticeFilter;
 use super::{Agent, ApiResult, WebStatus, members, status};
 
-/// Timeout for reading the settings. After it the node is not ready.
+/// Timeout for the readiness check's read of the settings. If the read takes longer, the node is
+/// reported as not ready.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a node is not ready. Unauthenticated clients see this, so it reveals no details of the node.
@@ -46,7 +47,7 @@ pub struct MetricsSnapshot {
     pub changes: u64,
     /// Document counts of the mirror directory, or `None` if it is disabled.
     pub mirror: Option<MirrorCounts>,
-    /// Status counts of this node's consumers.
+    /// Status counts of the consumers of settings on this node, such as hooks and templates.
     pub consumers: ConsumerCounts,
     /// Status counts of this node's notifications.
     pub notifications: NotifyCounts,

@@ -8,7 +8,7 @@ use peerage_swim::liveness::{MemberStatus, StateReason};
 
 use super::ApiResult;
 
-/// Checks that this node may remove a member without `--force`.
+/// Checks that this node is connected well enough to remove a member without `--force`.
 ///
 /// # Errors
 /// [`ErrorCode::NeedsForce`] if this node reaches too few members to know which side has failed.

@@ -42,8 +42,8 @@ impl VisibilityFilter {
         if self.can_read(path) { path } else { HIDDEN }
     }
 
-    /// Checks that the caller may write a document that the operation selected, rather than the
-    /// request.
+    /// Checks that the caller is allowed to write a document that a bulk operation affects but the
+    /// request does not name. The error hides the path if the caller cannot read it.
     pub(super) fn admit_indirect_write(&self, path: &Path) -> ApiResult<()> {
         let admitted =
             authorize(&self.policy, &self.caller, WRITE.on(Resource::Setting(path.as_str())));
@@ -51,8 +51,8 @@ impl VisibilityFilter {
             .map_err(|error| if self.can_read(path.as_str()) { error } else { hidden_refusal() })
     }
 
-    /// Converts a failed write to an API error. A quota error lists the largest documents, so
-    /// unreadable ones are dropped from it.
+    /// Converts a failed write to an API error. A quota error lists the largest documents; those
+    /// that the caller cannot read are removed from that list.
     pub(super) fn write_error(&self, mut failure: WriteFailure) -> ApiError {
         if let WriteFailure::Rule(WriteError::Full(full)) = &mut failure {
             full.largest.retain(|holder| self.can_read(holder.largest.as_str()));
@@ -68,7 +68,8 @@ impl VisibilityFilter {
     }
 }
 
-/// Returns the refusal of a bulk write that reaches a document which the caller may not read.
+/// Returns the error for a bulk write that would change a document that the caller cannot read. It
+/// does not name the document.
 pub(super) fn hidden_refusal() -> ApiError {
     let message = "this would also change a document that you may neither read nor change this way";
     ApiError::new(ErrorCode::Forbidden, message)
@@ -104,10 +105,11 @@ impl RevertReport {
     }
 }
 
-/// Replaces the text of notices that name documents. The default hides all names.
+/// Replaces the text of notices that can contain document names with a generic message. The default
+/// filter replaces all such notices.
 ///
-/// Notices are free text, and other nodes send theirs, so the names cannot be picked out. Only a
-/// caller who may read all such documents gets the text.
+/// Notices are free text and also come from other nodes, so individual names cannot be redacted.
+/// Only a caller who can read all documents of that kind gets the original text.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct NoticeFilter {
     settings: bool,
@@ -115,7 +117,8 @@ pub(super) struct NoticeFilter {
 }
 
 impl NoticeFilter {
-    /// Returns the message and hint that replace those of a notice of this kind, if any do.
+    /// Returns the generic message and hint to show instead of a notice of this kind, or `None` if
+    /// the caller can see the original.
     pub(super) fn replacement(self, kind: &str) -> Option<(&'static str, &'static str)> {
         const STATUS: &str =
             "`peerage settings status PATH` shows it for a document that you may read";

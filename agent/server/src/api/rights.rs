@@ -19,8 +19,8 @@ pub fn authorize(policy: &Policy, caller: &Caller, right: Right<'_>) -> Result<(
     }
 }
 
-/// Checks that the caller may run an operation on the resource and on each part that the request
-/// names.
+/// Checks that the caller has the operation's privilege on its main resource and on every
+/// additional resource that the request names.
 ///
 /// # Errors
 /// As [`authorize`], or [`ErrorCode::Refused`] if another member forwards a local-only operation.

@@ -79,8 +79,8 @@ async fn roll_back(
             edits.iter().try_for_each(|(path, _)| sight.admit_indirect_write(path))?;
             let options = WriteOptions::revert(sight);
             match back.below {
-                // Documents outside the subtree may refer to the reverted ones, so validate
-                // references.
+                // Only a subtree is rolled back. Documents outside it can refer to the reverted
+                // ones, so validate references.
                 Some(_) => validation::prepare_edits(replica, edits, options),
                 None => secrets::protect(replica, edits, options),
             }
@@ -123,8 +123,8 @@ impl RollbackTarget {
         replica.stored_documents(prefix).filter(move |(path, _)| is_meant(path))
     }
 
-    /// Returns the edit that restores a document, or `None` if it is unchanged, and the fields
-    /// whose earlier value is unknown.
+    /// Returns two things: the edit that restores a document to the target time (`None` if nothing
+    /// changes), and the fields whose value at that time is no longer known.
     fn edit<'d>(&self, document: &'d Document) -> (Option<Edit>, BTreeSet<&'d Field>) {
         let (then, unknown) = document.at_time(self.at_ms, self.now_ms, TrialMode::Over);
         if then.is_empty() && unknown.is_empty() {
@@ -133,7 +133,8 @@ impl RollbackTarget {
         }
         let size: usize = then.iter().map(|(f, v)| f.as_str().len() + v.to_string().len()).sum();
         if then.len() > FIELDS_MAX || size > DOCUMENT_BYTES_MAX {
-            // Merging both sides of a partition had made the document larger than a write allows.
+            // The old document exceeds the size limit of a write, which can happen when edits from
+            // both sides of a partition were merged. Report its fields as not restorable.
             return (None, then.keys().filter_map(|field| document.field(field)).collect());
         }
         let now: BTreeMap<_, _> =

@@ -22,7 +22,8 @@ use super::agent::run_to_completion;
 use super::failure::{require_membership, resolve_error, transaction_error};
 use super::{Agent, ApiResult, Serve, partition_guard};
 
-/// How long a removal waits to reach the online members, including the removed node.
+/// Maximum time to wait for a member's removal to replicate to the online members, including the
+/// removed node.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Serve<RenameMember> for Agent {
@@ -42,8 +43,8 @@ impl Serve<RenameMember> for Agent {
                 let message = format!("the name {name} is taken by {}", holder.id.short());
                 return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another"));
             }
-            // Write nothing if the name is unchanged, so that the member keeps its earlier claim to
-            // it.
+            // Write nothing if the name is unchanged. Name conflicts are won by the earlier write,
+            // so a rewrite could make the member lose its name.
             let is_news = member.given_name != name.as_str();
             let edits = is_news.then(|| (member_path(&member.id), Roster::rename_edit(&name)));
             Ok(((member.id, member.name.clone()), edits.into_iter().collect()))
@@ -179,8 +180,8 @@ async fn write_removal(
         Some(receipts) => receipts.wait_until(deadline, |nodes| nodes.is_superset(&expected)).await,
         None => BTreeSet::new(),
     };
-    // Report the roster's state after the write, once the member has had time to refute the
-    // removal.
+    // A member that is still online can refute its removal. Wait for that before reporting the
+    // outcome.
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let mut views = membership.replica.views();
     let may_object = |views: &Views| views.roster.member(&id).is_some_and(Member::can_refute);

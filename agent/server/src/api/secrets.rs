@@ -79,15 +79,15 @@ pub(super) fn reveal(
     why
 }
 
-/// Returns whether this sealed value is in the document's history, in which case it may be written
-/// back unchanged.
+/// Returns whether this encrypted value occurs in the document's history. If so, a write is allowed
+/// to store it again as it is.
 fn is_in_history(document: Option<&Document>, field: &Field, value: &Value) -> bool {
     let mut history = document.into_iter().flat_map(Document::history);
     history.any(|(change, _)| change.set.get(field) == Some(value))
 }
 
-/// Returns whether a field is a secret. Its section decides. Outside of sections, a field is a
-/// secret if it has ever been sealed.
+/// Returns whether a field is a secret. If the document belongs to a settings section, the
+/// section's schema decides. Otherwise a field is a secret if it has ever been stored encrypted.
 fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: bool) -> bool {
     match Section::of(path.as_str()) {
         Some(_) => settings::is_secret(path.as_str(), field.as_str()),
@@ -98,11 +98,13 @@ fn is_secret(path: &Path, document: Option<&Document>, field: &Field, are_any: b
     }
 }
 
-/// Encrypts the secrets of the edits, and adds their approval records and a new epoch if one is
-/// needed. Every write to the settings passes through here.
+/// Encrypts the secret fields in the edits. Appends the records that approve the secrets'
+/// destinations, and a new key epoch if one is needed. Every write to the settings passes through
+/// here.
 ///
 /// # Errors
-/// The caller would redirect a secret that it may not read, or gives one that does not decrypt.
+/// The write would send a secret that the caller cannot read to a new destination, or contains an
+/// encrypted value that cannot be decrypted.
 pub(super) fn protect(
     replica: &Replica,
     mut edits: Edits,
@@ -134,8 +136,9 @@ pub(super) fn protect(
             }
             let stored = document.and_then(|document| document.value(field.as_str()));
             supplied.insert((path.clone(), field.clone()));
-            // Reuse the ciphertext only if the caller may read secrets. Otherwise an unchanged
-            // value would confirm a guess.
+            // Reuse the stored ciphertext for an unchanged value only if the caller is allowed to
+            // read secrets. Otherwise the caller could confirm a guess by seeing that nothing
+            // changed.
             let is_same = |stored: &&Value| {
                 sight.can_read_secrets(path.as_str())
                     && replica.open(path, field, stored).as_ref() == Ok(value)
@@ -158,8 +161,8 @@ pub(super) fn protect(
     Ok(edits)
 }
 
-/// Checks a whole bulk revert as [`protect`] will check each of its commits, so that a dry run
-/// reports the refusal and a real run stops before its first commit.
+/// Runs the checks of [`protect`] on all edits of a bulk revert at once. A dry run thus reports a
+/// refusal, and a real run fails before its first commit.
 pub(super) fn check_revert(
     replica: &Replica,
     mut edits: Edits,

@@ -39,7 +39,8 @@ pub type ApiResult<T> = Result<T, ApiError>;
 /// The type that the handler of an operation returns.
 pub type Reply<O> = <<O as Operation>::Answer as ReplyShape>::Reply;
 
-/// Maps a response shape to the type that holds the response until it is sent.
+/// Maps a kind of response (single value, list, stream or file) to the type that a handler returns
+/// for it.
 pub trait ReplyShape: Shape {
     /// The response, which may be built lazily.
     type Reply: Send;
@@ -80,14 +81,15 @@ pub struct FileDownload {
 
 /// A streamed response.
 pub struct ItemStream<T> {
-    /// The steps, in order. The agent never waits for a reader: items that a slow reader misses are
-    /// reported as a gap.
+    /// The stream's items with their cursors, in order. The agent never waits for a reader: items
+    /// that a slow reader misses are reported as a gap.
     pub steps: mpsc::Receiver<StreamStep<Lazy<T>>>,
     /// When the stream ends.
     pub end: StreamLimits,
 }
 
-/// The limits that the reader requested for a stream. The stream may end earlier.
+/// The duration and item limits that the client requested for a stream. The stream can also end
+/// earlier for other reasons.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StreamLimits {
     /// End after this duration.

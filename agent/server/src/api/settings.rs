@@ -182,7 +182,8 @@ pub(super) fn document_to_api(
     }))
 }
 
-/// Returns a document as of an earlier change, without authorship, which its history provides.
+/// Returns a document as it was after an earlier change. Per-field authors are omitted; the
+/// document's history lists them.
 fn document_as_of(
     replica: &Replica,
     roster: &Roster,
@@ -371,7 +372,8 @@ async fn resolve_conflict(
     outcome_of_one(transact(node, sight, wait, timeout, decide).await?)
 }
 
-/// Returns the value of the side that `take` selects, or `None` if that side unset the field.
+/// Returns the value of the conflicting edit that `take` selects (`mine`, `theirs` or a change's
+/// stamp), or `None` if that edit unset the field.
 fn chosen_value(conflict: &replica::Conflict, take: &str, me: NodeId) -> ApiResult<Option<Value>> {
     let sides = || std::iter::once(&conflict.winner).chain(&conflict.losers);
     let is_meant = |side: &&replica::ConflictSide| match take {
@@ -552,14 +554,15 @@ pub(super) fn written_change(change: &SignedChange, roster: &Roster) -> WrittenC
 /// documents uses little memory.
 pub(super) struct DocumentFragment {
     change: SignedChange,
-    /// Whether the change is an expired trial, which contributes the previous values instead.
+    /// Whether the change was a trial that expired unconfirmed. If so, the fields have the values
+    /// from before the trial.
     is_over: bool,
     /// The fields that the change contributes, sorted. `None` means all fields that it sets.
     only: Option<Box<[Field]>>,
 }
 
 impl DocumentFragment {
-    /// Returns the contributed fields with their values.
+    /// Returns the document's fields that come from this change, with their values.
     fn fields(&self) -> impl Iterator<Item = (&Field, &Value)> {
         let fragment =
             |field: &Field| self.only.as_ref().is_none_or(|only| only.binary_search(field).is_ok());
@@ -577,8 +580,8 @@ impl DocumentFragment {
     }
 }
 
-/// Takes a snapshot of a document, with one fragment per contributing change. In a list, the
-/// fragments of each document are adjacent.
+/// Takes a snapshot of a document. Returns one fragment for each change that provides current field
+/// values. In a snapshot of several documents, the fragments of each document are adjacent.
 pub(super) fn snapshot_document(document: &replica::Document) -> Vec<DocumentFragment> {
     let mut by_change: BTreeMap<Dot, (SignedChange, Vec<Field>)> = BTreeMap::new();
     for (field, _, change) in document.fields() {

@@ -171,8 +171,8 @@ async fn join(node: &Node, request: Join) -> ApiResult<Joined> {
     let joined = node.join(&token, password.as_deref(), name.as_deref(), replace).await;
     let (membership, seed, already) = match joined {
         Ok((membership, seed)) => (membership, seed, false),
-        // Accept Join Information for the node's own cluster: it provides the current addresses of
-        // other members.
+        // The node is already a member of the inviting cluster. Use the invitation to reconnect,
+        // because it contains the current addresses of other members.
         Err(NodeError::AlreadyMember { id, .. }) if is_for_cluster(&token, id) => {
             if let Some(name) = name.filter(|name| *name != node.name()) {
                 let is = node.name();

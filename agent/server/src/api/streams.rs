@@ -27,11 +27,12 @@ use super::{
     authorize_operation,
 };
 
-/// Maximum number of items queued for a reader. Each retains the changes of a whole document.
+/// Maximum number of stream items queued for one client. The limit is low because each item retains
+/// the changes of a whole document.
 const QUEUED_ITEMS_MAX: usize = 1;
 
-/// Interval at which an idle stream sends its cursor. Without it, the cursor of a reader that sees
-/// few items would fall out of the retained range.
+/// Interval at which an idle stream sends its current cursor. Otherwise a client whose filter
+/// matches few items would hold a cursor too old to resume from.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Serve<FollowEvents> for Agent {

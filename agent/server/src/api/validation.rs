@@ -24,8 +24,8 @@ const LISTED_MAX: usize = 8;
 type FieldsAfterWrite = BTreeMap<Path, BTreeMap<String, Value>>;
 
 /// Validates edits and prepares them for writing: replaces node names with IDs and encrypts
-/// secrets. Appends their approval records and a new epoch. Edits of reserved paths pass through
-/// unchanged.
+/// secrets. Appends the records that approve the secrets' destinations, and a new key epoch if
+/// needed. Edits of reserved paths pass through unchanged.
 ///
 /// # Errors
 /// An edit violates its schema or would leave a dangling reference.
@@ -58,8 +58,8 @@ pub(super) fn prepare_edits(
         wrong.extend(missing_references(path, &before, &now, replica, &after));
         wrong.extend(unknown_nodes(path, &before, &now));
         if !wrong.is_empty() {
-            // Violations in a revert concern stored values, which the caller did not supply and may
-            // not be allowed to read.
+            // In a revert, the violations would reveal stored values. Hide the details if the
+            // caller is not allowed to read the document.
             let is_hidden = options.revert == RevertScope::Whole && !sight.can_read(path.as_str());
             return Err(if is_hidden { hidden_refusal() } else { validation_error(path, &wrong) });
         }
@@ -108,7 +108,8 @@ fn referrers_by_path(
         let documents = replica.documents(section.name);
         for (path, document) in documents.filter(|(path, _)| !after.contains_key(*path)) {
             note(path, &fields_of(document));
-            // References that return when an unconfirmed change rolls back must also stay valid.
+            // Also count the references that the document will have again if its unconfirmed trial
+            // change is rolled back.
             if let Some(lasting) = document.after_trials() {
                 note(path, &lasting.iter().map(|(name, value)| (name.as_str(), value)).collect());
             }
@@ -170,8 +171,8 @@ pub(super) fn dangling_references(
     wrong.iter().map(Violation::to_string).collect()
 }
 
-/// Validates a write against custom schemas, including those in the same write. Existing violations
-/// are tolerated.
+/// Validates edits against user-defined schemas, including schemas that the same write sets.
+/// Violations that a document already had are tolerated.
 fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> ApiResult<()> {
     let is_own = |path: &Path| !path.is_reserved() && settings::may_hold_schema(path.as_str());
     let own = || edits.iter().filter(|(path, _)| is_own(path));

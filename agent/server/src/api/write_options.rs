@@ -10,7 +10,8 @@ pub(super) enum RevertScope {
     None,
     /// One field is reverted, so an otherwise immutable field may change.
     OneField,
-    /// The whole document is reverted, and may predate its section's schema.
+    /// The whole document is restored to an earlier state. That state can predate the current
+    /// schema, so schema violations are tolerated.
     Whole,
 }
 

@@ -41,7 +41,8 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for receiving request headers, and for idle connections between requests.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Write timeout: how long a client may read nothing of a pending response.
+/// Write timeout: the connection is closed if the client reads nothing of a pending response for
+/// this long.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Buffer size per connection, in bytes.
@@ -71,7 +72,8 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
         let (holder, stream) = match caller {
             Ok(caller) => caller,
             Err(error) => {
-                // A notice reports file descriptor exhaustion, so the debug level is enough.
+                // Log at debug level only, because file descriptor exhaustion is already reported
+                // in the node's status.
                 debug!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
@@ -177,7 +179,8 @@ async fn refuse_connection(stream: UnixStream, why: ApiError) {
     }
 }
 
-/// Discards the request body, so that the client gets to read the response.
+/// Reads and discards the request body. A client that is still sending would otherwise not read the
+/// response.
 pub(super) async fn drain(mut body: Incoming) {
     let mut length = 0;
     while let Some(Ok(frame)) = body.frame().await {

@@ -18,7 +18,8 @@ use peerage_types::id::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// A client may use `1 / SHARE` of what the others leave.
+/// Divisor of a client's fair share: one client can use at most `1 / SHARE` of the shared capacity
+/// that other clients are not using.
 const SHARE: usize = 4;
 
 /// The UID of root.
@@ -58,9 +59,10 @@ impl fmt::Display for LimiterKey {
 /// The capacity of a limiter.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LimiterCapacity {
-    /// Units reserved for each of root, the agent's own user and the proxies.
+    /// Capacity reserved for each privileged client: root, the agent's own user and the trusted
+    /// proxies.
     pub(super) reserved: usize,
-    /// Units shared by all clients, including those with a reserve.
+    /// Capacity shared by all clients, including those that also have reserved capacity.
     pub(super) shared: usize,
 }
 
@@ -191,7 +193,8 @@ impl LimiterPermit {
         Ok(())
     }
 
-    /// Replaces the estimated number of units with the actual one, even if that exceeds the limit.
+    /// Sets the number of units that this permit holds, even if that exceeds the limit. Used to
+    /// replace an estimate with the actual amount.
     pub(super) fn resize(&mut self, count: usize) {
         let mut held = self.places.lock_usage();
         let has = held.by_holder.get(&self.holder).copied().unwrap_or(0);

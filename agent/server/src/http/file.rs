@@ -15,7 +15,7 @@ use crate::api::FileDownload;
 /// The content type of a download.
 pub(super) const OCTET_STREAM: &str = "application/octet-stream";
 
-/// Chunk size in bytes, which is all that is in memory per download.
+/// Size of a download chunk, in bytes. Only one chunk per download is in memory at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Returns a response that streams the file as an attachment.

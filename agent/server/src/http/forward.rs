@@ -42,8 +42,8 @@ use crate::api::{Agent, Calls, OtherNode, Target};
 /// Maximum number of forwarded calls served concurrently.
 const CALLS_MAX: usize = 256;
 
-/// Limit on concurrent calls forwarded to one node. A node accepts 96 sessions per peer, and a
-/// quarter of them is left for the nodes' own traffic.
+/// Limit on concurrent calls forwarded to one node. A node accepts 96 streams per peer, and this
+/// limit leaves a quarter of them for internal cluster traffic.
 const FORWARDED: LimiterCapacity = LimiterCapacity { reserved: 12, shared: 48 };
 
 /// Request headers that are forwarded. Credentials are not, because this node has already
@@ -51,8 +51,9 @@ const FORWARDED: LimiterCapacity = LimiterCapacity { reserved: 12, shared: 48 };
 const FORWARDED_REQUEST_HEADERS: [HeaderName; 5] =
     [ACCEPT, CONTENT_TYPE, CONTENT_LENGTH, IF_MATCH, HeaderName::from_static("last-event-id")];
 
-/// Response headers that are passed back. Others concern the connection, or would let the other
-/// node control a browser under this node's origin.
+/// Response headers that are passed back to the client. All other headers are dropped, because they
+/// concern only the connection or would let the other node control a browser under this node's
+/// origin.
 const FORWARDED_RESPONSE_HEADERS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, ETAG];
 
 const JSON: &str = "application/json";
@@ -172,7 +173,8 @@ fn proxy_response(
     is_valid: impl Fn() -> bool + Clone + Send + 'static,
 ) -> Response {
     let (parts, body) = answer.into_parts();
-    // A JSON answer was authorized as a whole, and its own request may have ended the session.
+    // Do not cut off a JSON response if the session ends. It was authorized as a whole, and the
+    // request itself can be a sign-out.
     let is_whole = media_type(&parts.headers) == Some(JSON);
     let is_valid = move || is_whole || is_valid();
     let polled = is_valid.clone();
@@ -201,8 +203,9 @@ fn media_type(headers: &HeaderMap) -> Option<&str> {
     headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()
 }
 
-/// Returns a check that the forwarded identity is still valid: the session or token has not ended,
-/// and a local user has not left the group. The other node cannot check this.
+/// Returns a closure that checks whether the caller's identity is still valid: the session or token
+/// has not ended, and a local user has not left the group. The node that the request is forwarded
+/// to cannot check this.
 fn identity_check(
     asking: RequestContext,
     caller: &Arc<Caller>,

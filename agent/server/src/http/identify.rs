@@ -21,15 +21,17 @@ use super::peer::{Peer, PeerIdentity};
 /// Header that marks an automatic page refresh, as opposed to user activity.
 const REFRESH: &str = "x-refresh";
 
-/// Adds [`RequestContext`] and the [`LimiterKey`](super::fair_limiter::LimiterKey) to each
-/// request's extensions, and a renewed ticket to its response.
+/// Middleware that authenticates the caller. Adds [`RequestContext`] and the client's
+/// [`LimiterKey`](super::fair_limiter::LimiterKey) to the request's extensions, and a renewed
+/// session cookie to the response.
 pub(super) async fn identify(
     State(sign_in): State<SignIn>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let Some(peer) = request.extensions_mut().remove::<Peer>() else {
-        // A request without a peer is rejected later, when it is parsed.
+        // The listener attached no information about the client. Pass the request on; it is
+        // rejected when it is parsed.
         return next.run(request).await;
     };
     let (asking, holder, renewed) = match peer.identity {

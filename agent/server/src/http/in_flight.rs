@@ -27,8 +27,8 @@ pub(super) struct ConnectionActivity(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    /// The in-flight requests, each with the time since which a chunk has been waiting for the
-    /// client.
+    /// The in-flight requests by number. The value is the time since which a response chunk has
+    /// been waiting for the client to read it, if any.
     requests: BTreeMap<u64, Option<Instant>>,
     /// The number of the next request.
     next: u64,

@@ -1,6 +1,6 @@
-//! The server-sent event stream that every open web UI page follows. Each heartbeat shows that the
-//! node is up and carries the current revision. A page with a different revision reloads its
-//! content.
+//! The server-sent event stream to which every open web UI page subscribes. Each heartbeat shows
+//! that the node is up and carries a revision string of the node's state. A page reloads its
+//! content when the revision changes.
 
 use std::convert::Infallible;
 use std::time::Duration;

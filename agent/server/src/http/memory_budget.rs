@@ -26,7 +26,8 @@ use crate::api::{Lazy, List};
 /// Total budget for request and response bodies: 96 MiB.
 const BYTES: LimiterCapacity = LimiterCapacity { reserved: 16 << 20, shared: 64 << 20 };
 
-/// Responses up to this size are not counted, since their connection already uses as much.
+/// Responses up to this size are not charged to the memory budget, because a connection's own
+/// buffers are already as large.
 const UNCOUNTED_BYTES: usize = 16 * 1024;
 
 /// Approximate size of a list chunk, in bytes. A larger item gets a chunk of its own.
@@ -35,7 +36,7 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// How long a response waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum number of snapshots in memory that have not been counted yet.
+/// Maximum number of list snapshots that have been taken but not yet charged to the memory budget.
 const SNAPSHOTS_MAX: usize = 4;
 
 /// The memory budget. Cheap to clone; clones share the state.
@@ -184,7 +185,7 @@ struct ListWriter<T, F> {
     /// Selects the items to include.
     shows: F,
     state: ListProgress,
-    /// The reservation for the snapshot of the items not yet sent.
+    /// Holds the memory reserved for the items that have not been sent yet.
     _held: LimiterPermit,
 }
 
@@ -224,7 +225,8 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
                 }
                 continue;
             }
-            // The JSON of an item is slightly larger than its estimate.
+            // Allocate some headroom, because the JSON of an item is slightly larger than its
+            // estimated size.
             bytes.reserve(more + more / 16 + 64);
             bytes.push(if self.state == ListProgress::NotStarted { b'[' } else { b',' });
             self.state = ListProgress::InProgress;
@@ -256,7 +258,7 @@ fn attach_permit(bytes: Vec<u8>, mut permit: LimiterPermit) -> Bytes {
             &self.bytes
         }
     }
-    // The reservation was an estimate.
+    // Replace the estimated reservation with the actual size.
     permit.resize(bytes.capacity());
     Bytes::from_owner(PermittedBytes { bytes, _place: permit })
 }
@@ -323,7 +325,8 @@ mod tests {
     async fn unread_responses_are_bounded_and_later_ones_time_out() {
         let budget = MemoryBudget::new();
         let mut unread = Vec::new();
-        // A quarter of the shared pool fits fifteen such responses, including their overhead.
+        // One user can take a quarter of the shared memory budget, which is enough for fifteen 1
+        // MiB chunks with their overhead.
         for _ in 0..14 {
             unread.push(body_of(&budget, string_list(9, 1 << 20)).await);
         }

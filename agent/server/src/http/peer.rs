@@ -19,7 +19,7 @@ use super::fair_limiter::LimiterKey;
 /// The client of a connection or request.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
-    /// The key under which its resource use is limited.
+    /// The key under which this client's connections and memory use are limited.
     pub(super) holder: LimiterKey,
     /// What the listener knows about the caller.
     pub(super) identity: PeerIdentity,
@@ -40,8 +40,8 @@ impl Peer {
         Self { holder, identity: PeerIdentity::Known(Arc::new(caller)) }
     }
 
-    /// Creates the peer of an HTTPS request from `address`, or from the client behind it if it is a
-    /// trusted proxy.
+    /// Identifies the client of an HTTPS request that came from `address`. If that is a trusted
+    /// proxy, uses the address of the client behind it.
     pub(super) fn of_request(address: IpAddr, proxies: &[IpAddr], headers: &HeaderMap) -> Self {
         let address = client_address(address, proxies, headers);
         Self { holder: address.into(), identity: PeerIdentity::Web(address) }
@@ -53,7 +53,8 @@ impl Peer {
         let uid = credentials.uid();
         let user = HostUser::of(uid).map(|user| user.name);
         let groups = match credentials.pid() {
-            // An unreadable file yields no groups, and so grants nothing.
+            // If the process's status file cannot be read, use no supplementary groups, which
+            // grants no extra privileges.
             Some(pid) => process_groups(
                 &read_to_string(format!("/proc/{pid}/status")).unwrap_or_default(),
                 uid,

@@ -25,15 +25,15 @@ use super::json::error_response;
 use super::memory_budget::MemoryBudget;
 use crate::api::{self, VisibilityFilter};
 
-/// How many bytes of an oversized body are read and discarded, so that the client gets to read the
-/// error.
+/// Maximum number of bytes of an oversized request body that are read and discarded. A client that
+/// is still sending would otherwise not read the error response.
 pub(super) const REFUSED_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 
 /// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum size of a form from an unauthenticated client, in bytes. Signed-in users may send whole
-/// documents.
+/// Maximum size of a form from an unauthenticated client, in bytes. Signed-in users have a higher
+/// limit, because their forms can contain whole documents.
 const FORM_BYTES_MAX: usize = 16 * 1024;
 
 /// A request that has been read but not yet decoded.
@@ -79,8 +79,8 @@ fn malformed(error: &serde_json::Error, outline: Outline) -> ApiError {
         .hint(usage(outline))
 }
 
-/// Reads a request's fields from the URL, the headers and the body. Reads nothing if the caller
-/// lacks the operation's privilege on every resource.
+/// Reads a request's fields from the URL, the headers and the body. Fails before reading anything
+/// unless the caller has the operation's privilege on at least one resource.
 pub(super) async fn receive(
     request: Request,
     outline: Outline,
@@ -154,7 +154,7 @@ async fn url_fields(parts: &mut Parts) -> Result<Vec<(String, String)>, ApiError
             let text = value.to_str().map_err(|_| {
                 ApiError::new(ErrorCode::BadRequest, format!("the header {header} is not ASCII"))
             })?;
-            // An ETag is quoted, and a proxy may have marked it as weak.
+            // Strip the ETag's quotes, and the `W/` prefix that a proxy can add to mark it as weak.
             let text = text.strip_prefix("W/").unwrap_or(text).trim_matches('"');
             fields.push((field.to_owned(), text.to_owned()));
         }

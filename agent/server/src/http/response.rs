@@ -1,4 +1,4 @@
-//! Converts each shape of API reply to an HTTP response.
+//! Converts each kind of API reply (single value, list, stream or file) to an HTTP response.
 
 use std::future::Future;
 
@@ -26,7 +26,7 @@ pub(super) struct ResponseLimits {
     pub(super) streams: StreamLimiter,
 }
 
-/// A reply shape that can be sent as an HTTP response.
+/// A kind of API reply that can be sent as an HTTP response.
 pub(super) trait HttpReply: ReplyShape {
     /// The permit that must be acquired before the handler runs.
     type Ready: Send;
@@ -102,8 +102,9 @@ impl<T: Part> HttpReply for Large<T> {
 }
 
 impl<T: Item> HttpReply for Listed<T> {
-    /// The snapshot permit, held until the snapshot has been charged to the budget. Operations that
-    /// query other nodes take none, because they would hold it while they wait.
+    /// The permit to take a snapshot of the list, held until the snapshot has been charged to the
+    /// memory budget. Operations that query other nodes take no permit, because they would hold it
+    /// while waiting for the network.
     type Ready = Option<OwnedSemaphorePermit>;
 
     async fn acquire<O: Operation<Answer = Self>>(
@@ -173,8 +174,8 @@ fn success_response<O: Operation>(output: &Output<O>, body: Body) -> Response {
     let is_on_its_way = O::IS_ON_ITS_WAY.is_some_and(|is_on_its_way| is_on_its_way(output));
     let status = if is_on_its_way { StatusCode::ACCEPTED } else { StatusCode::OK };
     let mut response = json_response(status, body);
-    // Stamps are ASCII. If one is not a valid header value, omit the ETag rather than fail the
-    // response.
+    // Document version tags are ASCII, so this should not fail. If it does, omit the ETag rather
+    // than fail the response.
     if let Some(tag) =
         O::STAMP.and_then(|stamp| HeaderValue::try_from(format!("\"{}\"", stamp(output))).ok())
     {

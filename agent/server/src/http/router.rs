@@ -26,8 +26,8 @@ use super::stream::StreamLimiter;
 use super::{live, openapi};
 use crate::api::{Agent, Serve};
 
-/// Second routes, as (the operation's path, its alias). Our own clients use the operation's path,
-/// which agents of every version serve.
+/// Alternative URL paths for some operations, as (original path, alias). Our own clients use the
+/// original path, because agents of every version serve it.
 const PATH_ALIASES: [(&str, &str); 4] = [
     ("meet", "reconnect"),
     ("settle/{*path}", "resolve/{*path}"),
@@ -47,8 +47,8 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     let budget = MemoryBudget::new();
     let pages = pages.layer(from_fn_with_state(budget.clone(), limit_page_memory));
     let pages = pages.route(OPENAPI, get(openapi::document)).layer(
-        // Hundreds of open pages reload at once after a change. The best compression would make
-        // them a tenth smaller but take three times as long.
+        // Use the fastest compression, because hundreds of open pages can reload at once after a
+        // change. The best level would save a tenth of the size but take three times as long.
         CompressionLayer::new().quality(CompressionLevel::Fastest),
     );
     let streams = StreamLimiter::new(budget.clone(), shutdown);
@@ -63,8 +63,8 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
     }
     operations!(routes);
     let router = router.fallback(no_such_path).method_not_allowed_fallback(no_such_method);
-    // As a fallback service, all routes share the layers that follow. Otherwise each route and
-    // method would get its own copy.
+    // Nest the router as a fallback service, so that all routes share one instance of the layers
+    // below. Otherwise each route and method would get its own copy.
     let router = forwarding_routes(agent, &router).fallback_service(router);
     router.layer(from_fn_with_state(sign_in, identify))
 }
@@ -86,8 +86,8 @@ impl RouterState {
         add_route(router, self.clone(), Outline::of::<O>(), handle_operation)
     }
 
-    /// Decodes and serves a request. This is compiled once for each operation, so whatever needs no
-    /// operation type belongs in [`add_route`].
+    /// Decodes and serves a request. This function is monomorphized for each operation, so code
+    /// that does not depend on the operation type belongs in [`add_route`].
     async fn handle<O: Operation<Answer: HttpReply>>(
         &self,
         by: &RequestCaller,

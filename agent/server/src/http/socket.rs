@@ -10,7 +10,8 @@ use rustix::io::Errno;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 
-/// Everyone may connect. Each request is authorized separately.
+/// File mode of the API socket. Every local user can connect, because each request is authorized
+/// separately.
 const SOCKET_MODE: u32 = 0o666;
 
 /// Mode of the socket's directory, if the agent has to create it.
@@ -19,7 +20,7 @@ const DIRECTORY_MODE: u32 = 0o755;
 /// Why the socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another agent is listening on it.
+    /// Another agent is already listening on the socket.
     #[error("an agent{} already answers on {}", process_suffix(.pid), .path.display())]
     InUse {
         /// The socket's path.

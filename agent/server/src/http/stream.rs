@@ -100,7 +100,8 @@ struct SseState<T> {
     /// Number of items still to send. `None` is unlimited.
     left: Option<u32>,
     by: RequestCaller,
-    /// [`forwarded_session`] when the stream began.
+    /// The result of [`forwarded_session`] when the stream began. The stream ends if that result
+    /// changes, which indicates a sign-out.
     session: Option<String>,
     budget: MemoryBudget,
     /// The memory reservation of the item being sent.
@@ -108,9 +109,12 @@ struct SseState<T> {
     _permit: LimiterPermit,
 }
 
-/// Returns the generation of the sessions of a user who asks through another node, or `None` if
-/// this session was ended or the caller is of another kind. The ticket stays on the forwarding
-/// node, which may hear of a sign-out later than this one.
+/// Returns the session generation (a value that changes at sign-out) of a user whose request
+/// another node forwarded. Returns `None` if the session was revoked, or for any other kind of
+/// caller.
+///
+/// This node checks for a sign-out itself, because the forwarding node, which has the session
+/// ticket, can learn of it later.
 fn forwarded_session(by: &RequestCaller) -> Option<String> {
     let Caller::Forwarded(Forwarded { asker: OriginalCaller::User(user), .. }) = &*by.caller else {
         return None;
@@ -129,7 +133,8 @@ impl<T: Item> SseState<T> {
     }
 
     async fn next(&mut self) -> Option<Event> {
-        // The connection polls for the next item only after it has written the previous one.
+        // Release the memory reserved for the previous item. It has been written, or the connection
+        // would not poll for the next one.
         self.current = None;
         if self.left == Some(0) {
             return None;
@@ -152,13 +157,15 @@ impl<T: Item> SseState<T> {
         // A line break in an ID would cause a panic. Our IDs have none, but strip them to be safe.
         let event = Event::default().id(id.replace(|c: char| c.is_control(), ""));
         let payload = match payload {
-            // Clients ignore an event without data, but keep its ID.
+            // Send an event with only an ID. SSE clients do not dispatch it, but remember the ID as
+            // the position to resume from.
             None => return Some(event),
             Some(StreamEntry::Gap(gap)) => StreamEntry::<T>::Gap(gap),
             Some(StreamEntry::Item(due)) => {
                 self.current = Some(self.budget.reserve(self.by.holder, due.bytes()).await.ok()?);
                 let item = due.make();
-                // Privileges may be revoked while the stream is open.
+                // Check visibility for each item, because privileges can be revoked while the
+                // stream is open.
                 if !self.by.visibility().is_visible(&item) {
                     return Some(event);
                 }

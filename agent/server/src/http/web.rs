@@ -42,8 +42,8 @@ use super::json::error_response;
 use super::peer::{Peer, agent_uid};
 use super::write_timeout::WriteTimeout;
 
-/// Limit on open connections. One network may use a quarter of what the others leave, and trusted
-/// proxies have a reserve.
+/// Limit on open HTTPS connections. One client network can use a quarter of the capacity that other
+/// clients are not using. Trusted proxies have reserved capacity.
 const CONNECTIONS: LimiterCapacity = LimiterCapacity { reserved: 256, shared: 1024 };
 
 /// Limit on in-flight requests, each counted until the last byte of its response is written. One

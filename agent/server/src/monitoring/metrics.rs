@@ -16,9 +16,9 @@ use crate::api::MetricsSnapshot;
 /// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only increases, and resets when the agent starts.
+    /// A value that only increases, and resets when the agent starts.
     Counter,
-    /// Can increase and decrease.
+    /// A value that can increase and decrease.
     Gauge,
 }
 
@@ -45,8 +45,8 @@ pub struct Metric {
     read: fn(&MetricsSnapshot) -> Vec<Sample>,
 }
 
-/// A formatted label value and metric value. A metric without a label has one sample, or none if it
-/// is unavailable.
+/// One sample of a metric as formatted strings: (label value, metric value). A metric without a
+/// label has one sample, or none if it is unavailable.
 type Sample = (String, String);
 
 const fn gauge(
@@ -275,7 +275,7 @@ pub const METRICS: &[Metric] = &[
     ),
 ];
 
-/// The states that members are counted by.
+/// The member states for which the `peerage_members` metric reports a count.
 const STATES: [MemberState; 5] = [
     MemberState::Alive,
     MemberState::Suspect,

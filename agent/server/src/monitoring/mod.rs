@@ -45,7 +45,8 @@ pub fn routes(agent: Agent, is_open: bool) -> Router {
     Router::new().route("/healthz", get(health)).route("/metrics", get(figures)).with_state(state)
 }
 
-/// Returns a source of the same metrics, for pushing to external metric servers.
+/// Returns a source of the metrics that `/metrics` serves, for pushing them to external metric
+/// servers.
 pub fn meter(agent: Agent) -> MetricsSource {
     let started_ms = agent.now_ms();
     Arc::new(move || {

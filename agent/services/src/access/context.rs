@@ -13,7 +13,8 @@ use super::sign_in::{SignIn, SignInError};
 pub struct RequestContext {
     /// The authenticated caller, or the reason why there is none.
     pub who: Result<Arc<Caller>, UnauthenticatedReason>,
-    /// The client. `None` for a process on the local socket and for a member.
+    /// The remote client's address and User-Agent. `None` if the caller is a process on the local
+    /// socket or another member.
     pub from: Option<ClientInfo>,
     /// The session ticket that the caller presented.
     pub ticket: Option<Arc<str>>,
@@ -34,8 +35,8 @@ impl RequestContext {
         Self { who: Ok(caller), from: None, ticket: None }
     }
 
-    /// Returns whether the caller's ticket or token is still valid. Streams check this, because
-    /// they can outlive it.
+    /// Returns whether the caller's ticket or token is still valid. Streaming responses call this,
+    /// because they can outlive the credential.
     pub fn is_still_valid(&self, sign_in: &SignIn) -> bool {
         match (&self.who, &self.ticket, &self.from) {
             (Ok(_), Some(ticket), Some(from)) => sign_in.by_ticket(ticket, from, false).is_ok(),

@@ -100,7 +100,7 @@ fn argon2() -> Argon2<'static> {
 /// not restored: other work on blocking threads is I/O-bound.
 fn lower_thread_priority() {
     const NICE_MAX: i32 = 19;
-    // On failure, the agent is only slower during a sign-in.
+    // Ignore a failure, which only makes the agent slower during a sign-in.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE_MAX);
 }
 

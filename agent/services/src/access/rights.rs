@@ -28,7 +28,7 @@ pub struct Rights {
 /// A cache of the host's group membership.
 #[derive(Debug)]
 struct HostUsers {
-    /// The name of the group whose members get their own grants.
+    /// The name of the Unix group whose members can be granted permissions as a group.
     group: String,
     /// Path of the group(5) file.
     groups: PathBuf,
@@ -52,8 +52,9 @@ struct FileVersion {
 }
 
 impl Rights {
-    /// Creates the policy source for `node`. `group` is the name of the group with its own grants,
-    /// looked up in the file `groups`. If that file cannot be read, the group is empty.
+    /// Creates the policy source for `node`. `group` names the Unix group whose members can be
+    /// granted permissions, and is looked up in the file `groups`. If that file cannot be read, the
+    /// group is empty.
     pub fn new(node: Arc<Node>, group: String, groups: PathBuf) -> Self {
         Self { node, users: Arc::new(HostUsers::new(group, groups)) }
     }
@@ -95,8 +96,8 @@ impl HostUsers {
             Some(known) if known.file.is_some() && known.file == file => known.host.clone(),
             _ => {
                 let host = Arc::new(self.read());
-                // If the file changed just now, its next change may not alter the ctime, so this
-                // version is not cached.
+                // Do not cache a file that changed just now, because another change within the same
+                // clock tick would not alter its ctime.
                 let file = file.filter(FileVersion::is_settled);
                 *known = Some(CachedGroupFile { host: host.clone(), file });
                 host
@@ -180,8 +181,8 @@ mod tests {
         let file = folder.path().join("group");
         let users = HostUsers::new("peerage".into(), file.clone());
         assert_eq!(users.current().group_id, None, "there is no file");
-        // The contents have the same length and are written within one tick of the file timestamp
-        // clock.
+        // Each version has the same length, and all are written within one tick of the file
+        // timestamp clock, so their file metadata is identical.
         for id in [990, 991, 992] {
             fs::write(&file, format!("peerage:x:{id}:alice\n")).unwrap();
             assert_eq!(users.current().group_id, Some(id));

@@ -22,7 +22,8 @@ use super::rights::Rights;
 use super::sessions::{ClientInfo, SessionRecord, Sessions};
 use super::totp::{self, TotpError};
 
-/// Maximum number of tokens tracked to deduplicate writes of their last-use time.
+/// Maximum number of API tokens whose last use is cached, to avoid writing the same last-use time
+/// twice.
 const USES_MAX: usize = 1024;
 
 /// An authentication failure. The message is shown to the caller.
@@ -31,7 +32,7 @@ pub enum SignInError {
     /// The name, password or code is wrong. The error does not reveal which.
     #[error("the name or the password is wrong, or the code, if this user has an app for codes")]
     Wrong,
-    /// The password is correct, but the user may not sign in.
+    /// The password is correct, but the user is not allowed to sign in.
     #[error("{0}")]
     Barred(String),
     /// The link is unknown, used or expired.
@@ -83,7 +84,7 @@ struct SignInState {
     attempts: Mutex<Attempts>,
     links: Mutex<LoginLinks>,
     sessions: Mutex<Sessions>,
-    /// The hour for which each token's use has already been submitted for recording.
+    /// For each API token, the last hour in which a write of its last-use time was started.
     uses: Mutex<BTreeMap<TokenId, u64>>,
     /// Throttles failed sign-in events, by user name and source network.
     failures: KeyedLogThrottle<(String, Option<Source>)>,
@@ -127,8 +128,9 @@ impl SignIn {
         let account = policy.access.account_of(name);
         let hash = account.as_ref().and_then(|account| account.password.clone());
         let is_right = state.passwords.verify(password, hash).await;
-        // If a code is also required, a correct password alone does not refund the attempt, because
-        // that would reveal it to someone guessing passwords.
+        // A successful attempt is not counted against the rate limit. If a TOTP code is also
+        // required, a correct password alone still counts, because the difference would reveal it
+        // to someone guessing passwords.
         let needs_code = account.as_ref().is_some_and(|account| account.codes.is_some());
         let mut attempt = Some(attempt);
         let mut give_back =
@@ -163,8 +165,8 @@ impl SignIn {
         Ok(self.begin_session(bearer, &account.name.shown, &by, from))
     }
 
-    /// Consumes the code of a user who has given the correct password, and returns a description of
-    /// the code. The user must have TOTP enabled.
+    /// Verifies a TOTP or recovery code and marks it as used. Returns a description of the kind of
+    /// code. The user must have TOTP enabled and have given the correct password.
     ///
     /// # Errors
     /// [`SignInError::Wrong`], [`SignInError::TooMany`] or [`SignInError::Barred`].
@@ -218,7 +220,8 @@ impl SignIn {
         Ok(self.begin_session(bearer, &name, "a sign-in link", from))
     }
 
-    /// Begins a session.
+    /// Starts a session for an authenticated user, emits a sign-in event and returns the first
+    /// ticket.
     fn begin_session(
         &self,
         bearer: Bearer,
@@ -256,8 +259,8 @@ impl SignIn {
             if sessions.has_ended(&ticket.session) {
                 return Err(TicketError::Ended);
             }
-            // No replicated record can end a local user's session, so it is valid only while it is
-            // tracked here.
+            // A session of one of this host's own users is valid only while it is tracked here,
+            // because no replicated record could revoke it.
             let is_local = matches!(ticket.bearer, Bearer::Local { .. });
             if is_local && !sessions.contains(&ticket.session) {
                 return Err(TicketError::Forgotten);
@@ -338,7 +341,7 @@ impl SignIn {
     /// Hashes a new password.
     ///
     /// # Errors
-    /// [`Overloaded`].
+    /// [`Overloaded`] if the hashing queue is full.
     pub async fn hash(&self, password: String) -> Result<String, Overloaded> {
         self.0.passwords.hash(password).await
     }

@@ -22,8 +22,8 @@ pub(super) enum TotpError {
     Unavailable(String),
 }
 
-/// Verifies a user's code and marks it as used, so that no other reachable node accepts it. Returns
-/// a description of the code for events.
+/// Verifies a user's TOTP or recovery code and marks it as used, so that no other reachable node
+/// accepts it. Returns a description of the kind of code, for the sign-in event.
 pub(super) async fn consume(
     node: &Node,
     account: &Account,

@@ -62,7 +62,8 @@ impl Client {
     /// Deactivates the account permanently.
     pub async fn deactivate(&mut self) -> Result<(), AcmeError> {
         match self.update(&json!({"status": "deactivated"})).await {
-            // An earlier request succeeded, but its reply was lost.
+            // The account is already deactivated: an earlier request succeeded, but its reply was
+            // lost.
             Err(error)
                 if error.is_problem("unauthorized")
                     && error.to_string().contains("deactivated") =>

@@ -131,8 +131,8 @@ impl Client {
 }
 
 impl AcmeResponse {
-    /// Parses the body as JSON. The error does not quote the body, because the server may not be a
-    /// CA.
+    /// Parses the body as JSON. The error does not quote the body, because the configured URL could
+    /// point to any server, not only a CA.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, AcmeError> {
         serde_json::from_slice(self.0.body()).map_err(|_| not_acme_error())
     }

@@ -15,7 +15,7 @@ const DEFAULT_PAUSE: Duration = Duration::from_secs(60);
 /// An error from a request to a CA.
 #[derive(Debug, thiserror::Error)]
 pub enum AcmeError {
-    /// No usable response arrived. The CA may still have executed the request.
+    /// No usable response arrived. It is unknown whether the CA executed the request.
     #[error("no answer from the CA: {0}")]
     Unanswered(String),
     /// The CA returned an error.
@@ -36,7 +36,7 @@ impl AcmeError {
         matches!(self, Self::Refused { problem: Some(problem), .. } if problem.name() == name)
     }
 
-    /// Returns whether the same request may succeed later.
+    /// Returns whether the same request could succeed later.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Refused { status, problem: Some(_), .. } => {

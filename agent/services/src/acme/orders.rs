@@ -28,15 +28,15 @@ const AUTHORIZATIONS_MAX: usize = 128;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Waiting for the client.
+    /// The CA is waiting for the client to complete a challenge.
     Pending,
     /// All names are validated.
     Ready,
-    /// The CA is processing it.
+    /// The CA is validating the challenge or issuing the certificate.
     Processing,
-    /// Succeeded.
+    /// The validation or issuance succeeded.
     Valid,
-    /// Failed or ended.
+    /// Any other status, such as invalid, expired or revoked.
     #[serde(other)]
     Invalid,
 }
@@ -99,7 +99,8 @@ impl Authorization {
 }
 
 impl Client {
-    /// Creates an order. If the CA rejects `replaces`, retries without it.
+    /// Creates an order. `replaces` identifies the certificate being renewed (RFC 9773); if the CA
+    /// rejects it, the request is retried without it.
     pub async fn new_order(
         &mut self,
         names: &[String],
@@ -166,13 +167,15 @@ impl Client {
             return Ok(());
         }
         match self.post(&offer.url, &json!({})).await {
-            // Some CAs return this for a repeated request. The order's status gives the outcome.
+            // Ignore `malformed`, which some CAs return if the challenge was already accepted. The
+            // order's status gives the real outcome.
             Err(error) if error.is_problem("malformed") => Ok(()),
             reply => reply.map(drop),
         }
     }
 
-    /// Submits the CSR, in DER. Another node may already have finalized the same order.
+    /// Submits the CSR, in DER. If another node has already finalized the same order, returns its
+    /// current state.
     pub async fn finalize(&mut self, order: Order, csr: &[u8]) -> Result<Order, AcmeError> {
         match self.post(&order.finalize, &json!({"csr": BASE64URL_NOPAD.encode(csr)})).await {
             Ok(reply) => {

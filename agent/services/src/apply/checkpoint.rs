@@ -29,8 +29,8 @@ pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
 #[derive(Debug, Clone)]
 pub(super) struct CheckpointStore {
     folder: Arc<PathBuf>,
-    /// Checkpoints that could not be written to disk, by file. Without them a full disk would cause
-    /// commands to be repeated.
+    /// Checkpoints that could not be written to disk, by file. They are kept in memory so that a
+    /// full disk does not cause commands to be repeated.
     unsaved: Arc<Mutex<BTreeMap<PathBuf, Arc<[u8]>>>>,
 }
 
@@ -89,7 +89,7 @@ impl CheckpointStore {
             };
             for entry in entries {
                 let file = entry?.path();
-                // A file with another extension is still being written.
+                // Only remove `.json` files. A file with another extension is still being written.
                 if file.extension().is_some_and(|ending| ending == "json") && !known.contains(&file)
                 {
                     remove(&file)?;

@@ -32,7 +32,7 @@ pub(super) const TEMPLATES: &str = "templates/";
 /// Backoff before a failed consumer is retried.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
-/// What a consumer does.
+/// The kinds of task that apply settings to the host.
 #[derive(Debug)]
 enum ConsumerKind {
     Hook(Hook),
@@ -133,7 +133,7 @@ impl Consumer {
             Some(why) => Err(why.as_str().into()),
             None => ConsumerKind::of(&path, fields),
         };
-        // These run commands, so a burst of changes must be debounced.
+        // Debounce the kinds that run commands, so that a burst of changes causes one run.
         let debounces = matches!(
             kind,
             Ok(ConsumerKind::Hook(_) | ConsumerKind::Template(_) | ConsumerKind::Section(_))
@@ -166,7 +166,8 @@ impl Consumer {
     /// Notifies the consumer of changed documents.
     pub(super) fn on_change(&self, changed: &DirtyPaths) {
         let concerns = changed.paths.iter().any(|path| self.watches(path));
-        // An approval does not change the description, but may resolve a failure.
+        // Retry a failed consumer whenever its own document is touched. An approval, for example,
+        // changes no field but can resolve the failure.
         let retries = changed.paths.contains(&self.path)
             && matches!(self.status(), ConsumerStatus::Failed(_));
         if !concerns && !retries && !changed.all {
@@ -206,8 +207,8 @@ impl Consumer {
         }
     }
 
-    /// Returns the stamp up to which the document at `path` is applied, given that the last run
-    /// covered everything up to `latest`.
+    /// Returns the stamp of the latest applied change to the document at `path`. `latest` is the
+    /// stamp of the latest change that the consumer's last run covered.
     pub(super) fn applied_stamp(&self, path: &Path, latest: Option<Stamp>) -> Option<Stamp> {
         let describes = *path == self.path && self.description.stamp.is_some();
         if describes { self.description.stamp } else { latest }
@@ -242,7 +243,8 @@ impl Consumer {
                 Err(why) => {
                     self.due.store(true, Relaxed);
                     self.set_status(ConsumerStatus::Failed(why.into()), context);
-                    // Retry early on a change, which may fix the failure.
+                    // Retry before the backoff ends if the settings change, since that could fix
+                    // the failure.
                     match timeout(RETRY_BACKOFF.wait(failures).min(period), self.wakeup.notified())
                         .await
                     {
@@ -260,7 +262,8 @@ impl Consumer {
         }
     }
 
-    /// Waits until the changes pause. The random splay applies only to new changes, not to retries.
+    /// Waits until no change has arrived for the quiet period. Then adds a random delay, unless
+    /// this is a retry.
     async fn debounce(&self, is_new: bool) {
         let latest = Instant::now() + self.debounce.longest;
         while Instant::now() < latest {

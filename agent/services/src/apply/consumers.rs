@@ -38,11 +38,12 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Interval between full reconciliations, which repair files that were edited manually.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Maximum number of consumers per node. Otherwise any user who can write settings could start an
-/// unbounded number.
+/// Maximum number of hooks, templates and metrics targets per node. Without a limit, any user who
+/// can write settings could start any number of tasks.
 const CONSUMERS_MAX: usize = 256;
 
-/// The sections whose documents describe consumers, in addition to storages.
+/// The settings sections in which each document defines one consumer: a task that applies settings
+/// to the host. Storages are handled separately.
 const CONSUMER_SECTIONS: [&str; 3] = [HOOKS, metrics::SECTION, TEMPLATES];
 
 /// Maximum number of failed consumers named in a message.
@@ -92,7 +93,7 @@ impl Consumers {
         Self { records, mirror, units: CredentialUnits::default(), running: Arc::default() }
     }
 
-    /// Returns the consumers that watch the document at `path` or are described by it.
+    /// Returns the consumers that watch the document at `path` or are defined by it.
     pub(super) fn for_document(&self, path: &Path) -> Vec<(Path, Arc<Consumer>)> {
         let running = self.lock_running();
         let concerned =
@@ -120,13 +121,13 @@ impl Consumers {
         self.lock_running().clear();
     }
 
-    /// Follows the settings of one cluster until the membership ends. Signals `routes` when the
-    /// notification routes may have changed.
+    /// Keeps the consumers in step with one cluster's settings until the membership ends. Signals
+    /// `routes` whenever the notification routes might have changed.
     pub(super) async fn follow(&self, node: &Node, sender: TargetSender, routes: &Notify) {
         let membership = sender.membership.clone();
         let (feed, mut views) = (node.changes(), membership.replica.views());
-        // This runs on every node, so it reads changes in batches instead of having a task forward
-        // them one by one.
+        // Poll the feed's counter and read changes in batches. This runs on every node, so it
+        // avoids the cost of a task that forwards them one by one.
         let (mut grown, mut taken) = (feed.watch_count(), feed.count());
         let context = Arc::new(ApplyContext {
             membership: membership.clone(),
@@ -178,16 +179,16 @@ impl Consumers {
         }
     }
 
-    /// Starts newly described consumers, and stops or replaces those whose description is gone or
-    /// has changed. Returns `None` if the replica has stopped.
+    /// Starts the consumers that the settings newly define, and stops or replaces those whose
+    /// definition is gone or has changed. Returns `None` if the replica has stopped.
     async fn reconcile(&self, context: &Arc<ApplyContext>) -> Option<()> {
         let (roster, me) = (context.membership.roster(), context.membership.me);
         let described = move |replica: &Replica| {
             let documents =
                 CONSUMER_SECTIONS.into_iter().flat_map(|below| replica.documents(below));
             let own = documents.filter_map(|(path, document)| {
-                // A document that does not match its section's schema may be an older custom
-                // document.
+                // Skip a document that does not match its section's schema, because it could be an
+                // older custom document.
                 let fields =
                     for_node(path, document, &roster, &me).filter(|own| !own.is_empty())?;
                 let description =
@@ -288,7 +289,8 @@ fn refuse_conflicts(described: &mut BTreeMap<Path, ConsumerDescription>) {
 /// Returns whether the views changed in a way that requires all consumers to run again, without a
 /// document change.
 fn invalidates_consumers(now: &Views, before: &Views) -> bool {
-    // After a full resync all views are new, and documents may have disappeared without a change.
+    // Detect a full resync, which replaces all views and can remove documents without emitting a
+    // change.
     let are_all_new =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
     let (mut now, mut before) = (now.roster.current(), before.roster.current());
@@ -296,10 +298,11 @@ fn invalidates_consumers(now: &Views, before: &Views) -> bool {
     are_all_new || !are_same || before.next().is_some()
 }
 
-/// Compares the member fields that generated files can contain: id, name, addresses and host key.
+/// Returns whether two versions of a member agree in the fields that generated files can contain:
+/// id, name, addresses and host key.
 fn is_same_in_files(now: &Member, before: &Member) -> bool {
     let rendered_fields =
         |member: &Member| (member.id, member.name.clone(), member.all_addresses(), member.host_key);
-    // Rosters share unchanged members.
+    // Compare pointers first, because successive rosters share their unchanged members.
     ptr::eq(now, before) || rendered_fields(now) == rendered_fields(before)
 }

@@ -16,7 +16,7 @@ pub(super) struct ApplyContext {
     pub(super) sender: TargetSender,
     pub(super) records: CheckpointStore,
     pub(super) mirror: Option<Mirror>,
-    /// Serializes template rendering, because each render may use a lot of memory.
+    /// Serializes template rendering, because each render can use a lot of memory.
     pub(super) rendering: Mutex<()>,
     /// Signalled when a consumer's status changes.
     pub(super) changed: Notify,

@@ -34,11 +34,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum number of tracked units. Transient units keep getting new names.
+/// Maximum number of systemd units whose credential requests are tracked. It is capped because
+/// transient units keep getting new names.
 const UNITS_MAX: usize = 1024;
 
-/// The units that requested a credential since the agent started, each with the stamp of the secret
-/// that it got or the reason why it waits. Cheap to clone; clones share state.
+/// The systemd units that have requested a credential since the agent started. Each entry holds the
+/// version of the secret that the unit got, or the reason why it is still waiting. Cheap to clone;
+/// clones share state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct CredentialUnits(
     watch::Sender<BTreeMap<CredentialRequest, Result<Stamp, String>>>,
@@ -156,8 +158,8 @@ async fn handle_connection(mut stream: UnixStream, node: Arc<Node>, units: Crede
             }
         }
         sleep(POLL_INTERVAL).await;
-        // systemd shuts down its write side immediately, so only our write side shows whether it is
-        // still connected.
+        // Stop waiting if systemd has disconnected. It shuts down its write side immediately, so
+        // only our write side shows whether it is still connected.
         if stream.ready(Interest::WRITABLE).await.is_ok_and(|ready| ready.is_write_closed()) {
             return units.0.send_modify(|units| drop(units.remove(&request)));
         }

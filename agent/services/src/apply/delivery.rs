@@ -36,7 +36,7 @@ pub(super) struct TargetSender {
 pub(super) struct DeliveryResult {
     /// The events that the target accepted.
     pub(super) sent: Vec<EventId>,
-    /// The error, if not all were accepted.
+    /// The delivery error, if the target did not accept all events.
     pub(super) failure: Option<String>,
 }
 

@@ -34,12 +34,12 @@ const FORMATS: [(&str, FieldsSerializer); 2] = [("json", to_json), ("toml", to_t
 /// A serializer for one file format.
 type FieldsSerializer = fn(&Fields) -> Vec<u8>;
 
-/// Number of blocks, and of inodes, that the mirror leaves free, because the whole host needs
-/// `/run`. On a small file system the reserve is one eighth.
+/// Number of blocks, and of inodes, that the mirror leaves free, because it shares `/run` with the
+/// whole host. On a small file system the reserve is one eighth of the total instead.
 const RESERVE: u64 = 1 << 16;
 
-/// Directory modes: listable by all, traversable only, and private. A directory with restricted
-/// documents is traversable only, which hides their names.
+/// Mode of a directory that all users can list. A directory with restricted documents is only
+/// traversable, which hides their names.
 const MODE_LISTABLE: u32 = 0o755;
 const MODE_TRAVERSABLE: u32 = 0o711;
 const MODE_PRIVATE: u32 = 0o700;
@@ -106,8 +106,8 @@ impl MirrorDir {
         self.root.join(MARKER).exists()
     }
 
-    /// Revokes access to a document's files from users who may no longer read it. Writes no file,
-    /// so it also works on a full disk.
+    /// Revokes access to a document's files from users who are no longer allowed to read it. Writes
+    /// no file, so it also works on a full disk.
     ///
     /// # Errors
     /// If a mode cannot be changed; that file is left as it was.
@@ -127,8 +127,9 @@ impl MirrorDir {
         Ok(())
     }
 
-    /// Writes a document's files, or removes them if `sheet` is `None`. Call [`restrict`](Self::restrict)
-    /// first to hide its name from users who may not see it.
+    /// Writes a document's files, or removes them if `snapshot` is `None`. Call
+    /// [`restrict`](Self::restrict) first to hide its name from users who are not allowed to see
+    /// it.
     ///
     /// # Errors
     /// If a file cannot be written; that file is left as it was.
@@ -163,7 +164,7 @@ impl MirrorDir {
         Ok(())
     }
 
-    /// Removes the files of all documents that are not in `known`.
+    /// Removes the files of all documents that are not in `existing`.
     ///
     /// # Errors
     /// If a directory cannot be read, or a file cannot be removed.
@@ -180,7 +181,8 @@ impl MirrorDir {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     entries => entries?,
                 };
-                // The mode may be left over from an earlier run of the agent.
+                // Reset the directory's mode, which could be left over from an earlier run of the
+                // agent.
                 if below == self.root {
                     self.set_mode(&folder)?;
                 }
@@ -240,7 +242,7 @@ impl MirrorDir {
 
     fn set_mode(&self, folder: &Path) -> io::Result<()> {
         match fs::set_permissions(folder, Permissions::from_mode(self.mode_of(folder))) {
-            // `write` will create it with the correct mode.
+            // A missing directory is fine: it gets the correct mode when it is created.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             done => done,
         }
@@ -275,7 +277,8 @@ impl MirrorDir {
         }
         let new = self.root.join(TEMP_NAME);
         remove_file(&new)?;
-        // Create the file private, because it may hold secrets. Its final mode is set afterwards.
+        // Create the file with mode 0600, because it can hold secrets. Its final mode is set
+        // afterwards.
         let mut written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         written.write_all(text)?;
         if let Readers::Group(group) = readers
@@ -293,14 +296,15 @@ impl MirrorDir {
     }
 }
 
-/// Creates a directory with this mode if it is missing. Does not create parents: if the mirror's
-/// root came back without its [`MARKER`], it would be treated as a foreign directory.
+/// Creates a directory with this mode if it is missing. Does not create parents, because that could
+/// recreate a deleted mirror root without its [`MARKER`], and the mirror would then refuse to use
+/// it.
 fn ensure_dir(folder: &Path, mode: u32) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
     match fs::create_dir(folder) {
-        // Another process has just created it.
+        // Another process has just created the directory.
         Err(_) if folder.is_dir() => return Ok(()),
         made => made?,
     }
@@ -311,7 +315,7 @@ fn ensure_dir(folder: &Path, mode: u32) -> io::Result<()> {
 fn remove(below: &Path, file: &Path) -> io::Result<()> {
     remove_file(file)?;
     for folder in file.ancestors().skip(1).take_while(|folder| *folder != below) {
-        // The directory holds another document, or does not exist.
+        // Stop at the first directory that is not empty or does not exist.
         if fs::remove_dir(folder).is_err() {
             break;
         }
@@ -322,7 +326,8 @@ fn remove(below: &Path, file: &Path) -> io::Result<()> {
 fn remove_file(file: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidFilename, IsADirectory, NotADirectory, NotFound};
     match fs::remove_file(file) {
-        // The path may be a directory of other documents, or too long to exist.
+        // Treat these errors as "no such file": the path can also be a directory of other
+        // documents, or too long to exist.
         Err(error)
             if matches!(
                 error.kind(),

@@ -9,13 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::context::ApplyContext;
 use super::queue::read;
 
-/// Maximum number of document paths passed to one run of a command. They must fit into one request.
+/// Maximum number of document paths passed to one run of a hook. It is capped so that they fit into
+/// one request to the privileged helper.
 const PATHS_PER_RUN_MAX: usize = 10_000;
 
 /// Number of documents read per replica query. Each is cheap to read.
 const READ_BATCH: usize = 256;
 
-/// The tag and stamp of each document, by path.
+/// The content tag (like an ETag) and the latest change stamp of each document, by path.
 type DocumentTags = BTreeMap<String, (String, Option<Stamp>)>;
 
 /// The fields of a hook document.
@@ -59,8 +60,8 @@ impl Hook {
         &self.run
     }
 
-    /// Runs the command with the paths that changed since its last run. Returns the latest stamp
-    /// that it covers.
+    /// Runs the command with the paths that changed since its last run. Returns the stamp of the
+    /// latest change that the run covers.
     pub(super) async fn apply(
         &self,
         me: &Path,
@@ -71,7 +72,7 @@ impl Hook {
         if checkpoint.command != self.run {
             checkpoint = HookCheckpoint { command: self.run.clone(), ..HookCheckpoint::default() };
         }
-        // The hook may have watched more documents before.
+        // Drop the checkpoint entries of documents that the hook no longer watches.
         checkpoint.tags.retain(|path, _| Path::setting(path).is_ok_and(|path| self.watches(&path)));
         let is_new =
             |path: &&String| current.get(*path).map(|(tag, _)| tag) != checkpoint.tags.get(*path);
@@ -86,8 +87,8 @@ impl Hook {
                 };
                 mirror.wait_for(&part.iter().filter_map(stamp).collect()).await;
             }
-            // A failed run may still have processed a new document, and must then be notified of
-            // its removal.
+            // Record new documents in the checkpoint before the run. Even a failed run could
+            // process one, and the hook must then be notified when it is removed.
             if part.iter().any(|path| !checkpoint.tags.contains_key(path)) {
                 checkpoint.tags.extend(part.iter().map(|path| (path.clone(), String::new())));
                 context.records.save(me, &checkpoint).await;

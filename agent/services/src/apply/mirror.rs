@@ -29,7 +29,7 @@ use crate::access::Rights;
 /// Time for which changes are coalesced, so that a file watcher sees a burst as one change.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 
-/// Time after which a notice reports that the disk does not respond.
+/// Time after which a stalled disk write raises a notice that the disk does not respond.
 const SLOW_DISK_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// Maximum time that callers wait for the files to be updated.
@@ -38,7 +38,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The mirror's status for one document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct MirroredDocument {
-    /// The path of its files, without the format extension.
+    /// The path of the document's files, without the format extension.
     pub(super) file: PathBuf,
     /// The stamp of the mirrored version, or `None` if there are no files.
     pub(super) stamp: Option<Stamp>,
@@ -55,11 +55,12 @@ pub struct MirrorCounts {
     pub failed: usize,
 }
 
-/// The mirror. Cheap to clone; clones share it.
+/// The service that mirrors settings into a local directory. Cheap to clone; clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Mirror {
     config: Arc<MirrorConfig>,
-    /// The directory, once claimed. The lock is held during disk I/O, and only on blocking threads.
+    /// The mirror directory, once it has been opened. The lock is held during disk I/O, and only on
+    /// blocking threads.
     folder: Arc<Mutex<Option<MirrorDir>>>,
     status: Arc<Mutex<MirrorStatus>>,
     /// Signalled after each pass that updates the files.
@@ -95,7 +96,7 @@ impl MirrorStatus {
 type MirrorResult = Result<Option<Stamp>, Arc<str>>;
 
 impl Mirror {
-    /// Creates a mirror. It writes nothing until it is [run](Self::keep).
+    /// Creates a mirror. It writes nothing until it is [run](Self::run).
     pub(super) fn new(place: MirrorConfig) -> Self {
         let (rounds, _) = watch::channel(());
         Self { config: Arc::new(place), folder: Arc::default(), status: Arc::default(), rounds }
@@ -112,8 +113,8 @@ impl Mirror {
         }
     }
 
-    /// Waits until the files have reached at least these stamps; `None` means that the document is
-    /// removed. The wait has a timeout, and skips files that cannot be written.
+    /// Waits until each document's files are at least as new as its stamp in `min_stamps`, or are
+    /// removed if that is `None`. The wait has a timeout, and skips files that cannot be written.
     pub(super) async fn wait_for(&self, wanted: &BTreeMap<Path, Option<Stamp>>) {
         let mut rounds = self.rounds.subscribe();
         let is_reached = || {
@@ -243,7 +244,8 @@ impl Mirror {
             };
             let outcomes = match self.with_folder(put).await {
                 Ok((outcomes, was_made)) => {
-                    // A directory created at the start of a full pass will be complete.
+                    // A recreated directory needs a full rewrite, unless it was created for the
+                    // first batch of a pass that writes everything anyway.
                     is_new |= was_made && (nth > 0 || !all);
                     outcomes
                 }
@@ -253,7 +255,8 @@ impl Mirror {
             outcomes.into_iter().for_each(|(path, outcome)| status.record(path, outcome));
         }
         if paths.is_empty() && !all {
-            // Nothing has checked yet whether the directory still exists.
+            // No file was written in this pass, so check separately that the directory still
+            // exists.
             is_new |= self.with_folder(|_| Ok(())).await.map_or(true, |((), was_made)| was_made);
         }
         if let Some(known) = known {
@@ -262,8 +265,8 @@ impl Mirror {
                 status.stamps.retain(|path, _| known.contains(path));
                 status.failed.retain(|path, _| known.contains(path));
             }
-            // Sweep after writing, so that a directory that must stay restricted is never briefly
-            // listable.
+            // Remove stale files only after writing, so that a directory that must stay restricted
+            // is never briefly listable.
             let swept = self.with_folder(move |folder| folder.sweep(&known)).await;
             is_new |= matches!(swept, Ok((_, true)));
             self.lock_status().unswept = swept.err();
@@ -271,8 +274,8 @@ impl Mirror {
         Some(is_new)
     }
 
-    /// Runs `work` on the directory on a blocking thread. Also returns whether the directory had to
-    /// be claimed first.
+    /// Runs `work` on the mirror directory on a blocking thread. Also returns whether the directory
+    /// first had to be created or reopened.
     async fn with_folder<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut MirrorDir) -> io::Result<T> + Send + 'static,
@@ -293,8 +296,8 @@ impl Mirror {
         }
     }
 
-    /// Returns the notice state if anything has failed. It names no document, because its readers
-    /// may not have access to all of them.
+    /// Returns a notice if any file could not be updated. The notice names no document, because its
+    /// readers might not be allowed to see all of them.
     fn failure_notice(&self) -> Option<NoticeText> {
         let status = self.lock_status();
         let why = status.failed.values().next().or(status.unswept.as_ref())?;
@@ -335,11 +338,12 @@ fn policy(rights: &Rights, membership: &Membership) -> Policy {
     Policy { roster, access, ..rights.policy() }
 }
 
-/// Returns whether files may change without a document change: node names or the permissions of
-/// local users have changed.
+/// Returns whether all files must be rewritten even though no document changed, because node names
+/// or the permissions of local users have changed.
 fn invalidates_files(now: &Policy, before: &Policy) -> bool {
     let has_new_roster = !Arc::ptr_eq(&now.roster, &before.roster);
-    // After a full resync all views are new, and documents may have disappeared without a change.
+    // The first condition detects a full resync, which replaces all views and can remove documents
+    // without emitting a change.
     (has_new_roster && !Arc::ptr_eq(&now.access, &before.access))
         || now.host != before.host
         || local_access_inputs(now) != local_access_inputs(before)

@@ -54,7 +54,8 @@ pub use self::mirror::MirrorCounts;
 pub use self::notifier::NotifyCounts;
 pub use self::render::{RENDER, render_main};
 
-/// Subdirectory of the data directory for the consumers' checkpoints.
+/// Subdirectory of the data directory that records what each hook, template and other consumer of
+/// settings last applied.
 const CHECKPOINTS_DIR: &str = "consumers";
 
 /// Subdirectory of the data directory for queued notifications.
@@ -63,7 +64,7 @@ const OUTBOXES_DIR: &str = "notifications";
 /// All services that apply settings to this host's programs. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct Programs {
-    /// The mirror directory, or `None` if it is disabled.
+    /// The directory in which settings are mirrored as files, or `None` if mirroring is disabled.
     mirror: Option<Mirror>,
     consumers: Consumers,
     /// The socket on which systemd fetches credentials for units, or `None` if it is disabled.
@@ -91,8 +92,8 @@ impl Programs {
         Self { mirror, consumers, credentials, helper, outboxes, notifications, sender }
     }
 
-    /// Spawns the tasks that apply the settings. `dispatches` carries other members' messages about
-    /// notifications.
+    /// Spawns the tasks that apply the settings. `dispatches` receives the messages with which
+    /// members coordinate who sends each notification.
     pub fn start(
         &self,
         node: &Arc<Node>,
@@ -109,7 +110,8 @@ impl Programs {
         tokio::spawn(self.clone().run(node.clone(), meter, dispatches));
     }
 
-    /// Runs the consumers and the notifier for each cluster that the node is in.
+    /// Runs the hooks, templates and other consumers, and the notifier. Restarts them whenever the
+    /// node joins or leaves a cluster.
     async fn run(
         self,
         node: Arc<Node>,
@@ -143,7 +145,8 @@ impl Programs {
                 changed = memberships.changed() => changed,
             };
             self.consumers.clear();
-            // A cluster is not notified of events from before this node joined it.
+            // Skip all events so far, so that the next cluster's notification targets get none from
+            // before this node joined it.
             from = Some(node.events().latest());
             if changed.is_err() {
                 return;
@@ -151,7 +154,8 @@ impl Programs {
         }
     }
 
-    /// Immediately sends the metrics, or a test notification that names `who`, to a target.
+    /// Immediately sends the metrics, or a test notification on behalf of the user `who`, to a
+    /// target.
     ///
     /// # Errors
     /// A message that says why delivery failed.
@@ -179,10 +183,10 @@ impl Programs {
         sender.deliver(target, &[letter]).await.failure.map_or(Ok(()), Err)
     }
 
-    /// Returns the apply status of a document for everything that uses it. `stamp` is the
-    /// document's stamp on this node, and `exists` is false if it was removed.
+    /// Returns the apply status of a document for each service that uses it. `stamp` identifies the
+    /// document's latest change on this node, and `exists` is false if it was removed.
     pub fn uses(&self, path: &Path, stamp: Option<Stamp>, exists: bool) -> Vec<Use> {
-        // A removed document whose files are also gone has no users.
+        // Omit the mirror entry if the document was removed and its files are gone too.
         let shown = self.mirror.as_ref().map(|mirror| mirror.status_of(path));
         let shown = shown.filter(|shown| exists || shown.stamp.is_some()).map(|shown| Use {
             by: "mirror".to_owned(),

@@ -31,15 +31,15 @@ use super::delivery::{DeliveryResult, TargetSender};
 use super::queue::read;
 use super::routes::{Route, Routes, routes_to, target_name};
 
-/// Per-member rate limit for incoming messages, in units of [`BYTES_PER_TOKEN`]. The node that observed
-/// an event repeats an offer that was dropped.
+/// Per-member rate limit for incoming coordination messages, in units of [`BYTES_PER_TOKEN`].
+/// Dropping a message is safe, because a node repeats its request to have a notification sent.
 const RATE_LIMIT: RateLimit = RateLimit { per_second: 64.0, burst: 512.0 };
 const BYTES_PER_TOKEN: usize = 4096;
 
 /// Minimum interval between writes of the queued notifications to disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time for which a failure stays visible after the queue has become empty.
+/// How long a target's delivery failure stays visible after its queue has become empty.
 const FAILURE_TTL: Duration = Duration::from_secs(300);
 
 /// Notification counters of this node.
@@ -63,23 +63,24 @@ pub(super) struct NotifierStatus {
 /// The queue and status of one target on this node.
 struct TargetQueue {
     outbox: Outbox,
-    /// The error of this node's last attempt, unless any node has succeeded since.
+    /// The error of this node's last delivery attempt, unless any node has succeeded since.
     failure: Option<String>,
-    /// When that attempt ended.
+    /// When this node's last delivery attempt ended.
     tried: Duration,
     /// The queued events that are saved on disk.
     saved: Vec<EventId>,
 }
 
 impl TargetQueue {
-    /// Returns when the failure expires even without a successful delivery.
+    /// Returns when the recorded delivery failure expires, which happens only while the queue is
+    /// empty.
     fn failure_expiry(&self) -> Option<Duration> {
         (self.failure.is_some() && self.outbox.waiting().is_empty())
             .then(|| self.tried + FAILURE_TTL)
     }
 }
 
-/// The state of the task for one cluster.
+/// The state of the task that delivers one cluster's notifications.
 pub(super) struct Notifier {
     node: Arc<Node>,
     delivery: TargetSender,
@@ -87,7 +88,7 @@ pub(super) struct Notifier {
     status: watch::Sender<NotifierStatus>,
     routes: Arc<Routes>,
     queues: BTreeMap<Path, TargetQueue>,
-    /// This node's event stream. Subscribed only while there is a matcher.
+    /// This node's event stream. Subscribed only while the settings contain a notification matcher.
     events: Option<mpsc::Receiver<FeedMessage<FeedEvent>>>,
     witness: Deduplicator,
     deliveries: JoinSet<(Path, DeliveryResult)>,
@@ -119,8 +120,8 @@ impl Notifier {
         }
     }
 
-    /// Runs until the replica stops. Starts with the events after `from`, or with all events since
-    /// the agent started. `changed` signals that the routes may have changed.
+    /// Delivers notifications until the replica stops. Starts with the events after `from`, or with
+    /// all events since the agent started. `changed` signals that the routes must be reloaded.
     pub(super) async fn run(
         mut self,
         from: Option<String>,
@@ -200,20 +201,22 @@ impl Notifier {
             return;
         };
         if let ("alive", Some(Ok(back))) = (*kind, data["id"].as_str().map(str::parse)) {
-            // The member is catching up, and would otherwise send duplicates of what happened while
-            // it was offline.
+            // Inform a member that has come back of the notifications that were already sent. It
+            // would otherwise send them again as it catches up on what it missed.
             for (target, queue) in &self.queues {
                 self.announce_sent([back], target, queue.outbox.sent_here());
             }
         }
-        // The patterns come from the settings, so matching may be slow.
+        // Match on a blocking thread, because the patterns come from the settings and can be slow.
         let (routes, one) = (self.routes.clone(), seen.clone());
         let targets = spawn_blocking(move || routes.targets_for(&one)).await.unwrap_or_default();
         for (target, queue) in &mut self.queues {
-            // Do not notify a target of its own failure from every node that tried it.
+            // Skip the notice about failed notifications for a target that is itself failing. It
+            // would otherwise get one from every node that tried it.
             let is_own = *kind == NoticeKind::Notify.as_str()
                 && (queue.failure.is_some() || data["notice"] != "begins");
-            // If the member restarted, it really was down, so the notification is not withdrawn.
+            // A member that comes back cancels a still queued "down" notification. That does not
+            // apply if it restarted, because it then really was down.
             let is_withdrawn = data["restarted"] != true && queue.outbox.withdraw(&seen);
             if !is_withdrawn && targets.contains(target) && !is_own {
                 queue.outbox.enqueue(seen.clone(), self.node.now());
@@ -249,7 +252,8 @@ impl Notifier {
         }
     }
 
-    /// Sends the offers and deliveries that are due for each target.
+    /// Does the work that is due for each target: delivers notifications, or asks another member to
+    /// deliver them.
     fn step(&mut self) {
         let (now, membership) = (self.node.now(), &self.delivery.membership);
         let (roster, mut given_up) = (membership.roster(), 0);

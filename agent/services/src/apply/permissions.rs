@@ -7,7 +7,7 @@ use peerage_model::access::{Area, Caller, Policy, Process, Resource, Verb, decid
 /// An id that belongs to no user or group.
 const NOBODY: u32 = u32::MAX - 1;
 
-/// The users of this host that may read a file.
+/// The users of this host that are allowed to read a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readers {
     /// Root and the agent's user.
@@ -19,7 +19,7 @@ pub(super) enum Readers {
 }
 
 impl Readers {
-    /// Determines who may read the document at `path`.
+    /// Determines which users are allowed to read the document at `path`.
     pub(super) fn of(policy: &Policy, path: &Path) -> Self {
         let right = Verb::audit(Area::Settings).on(Resource::Setting(path.as_str()));
         let may = |gid| {
@@ -28,7 +28,8 @@ impl Readers {
             decide(policy, &Caller::Process(process), right).allows()
         };
         match policy.host.group_id {
-            // A file mode cannot exclude one group while allowing everyone else.
+            // If the group is denied, restrict the file to root, because a file mode cannot exclude
+            // one group while allowing everyone else.
             Some(group) if !may(group) => Self::Root,
             _ if may(NOBODY) => Self::All,
             Some(group) => Self::Group(group),

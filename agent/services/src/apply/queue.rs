@@ -15,7 +15,8 @@ use tokio::time::sleep;
 
 use super::snapshot::DocumentSnapshot;
 
-/// Maximum number of documents read in one query. The agent does nothing else during a query.
+/// Maximum number of documents read in one query. It is small because a query blocks the agent's
+/// only thread.
 pub(super) const BATCH_MAX: usize = 16;
 
 /// Delay before a read is retried after a failed local disk write.
@@ -24,7 +25,7 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The set of documents that need to be reconciled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct DirtyPaths {
-    /// Whether all documents need it, because changes may have been missed.
+    /// Whether all documents must be reconciled, because changes might have been missed.
     pub(super) all: bool,
     pub(super) paths: BTreeSet<Path>,
 }
@@ -42,7 +43,7 @@ impl DirtyPaths {
         self.all |= !feed.catch_up(at, |change| self.paths.extend([document_of(change)]));
     }
 
-    /// Returns whether any document in `section` may have changed.
+    /// Returns whether any document in `section` is marked as changed.
     pub(super) fn touches(&self, section: &str) -> bool {
         let mut from = self.paths.range::<str, _>((Bound::Included(section), Bound::Unbounded));
         self.all || from.next().is_some_and(|path| path.begins_with(section))

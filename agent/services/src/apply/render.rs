@@ -29,16 +29,16 @@ use super::snapshot::Fields;
 /// The first argument that selects the render subprocess.
 pub const RENDER: &str = "@render";
 
-/// Maximum number of steps (fuel) per template. 1,000 lines for each of 100 nodes take a tenth of
-/// it.
+/// Maximum number of evaluation steps (minijinja fuel) per template. Rendering 1,000 lines for each
+/// of 100 nodes uses a tenth of the limit.
 const STEPS_MAX: u64 = 10_000_000;
 
-/// Memory limit of the subprocess, in bytes. The next constant is its CPU limit, in seconds.
+/// Memory limit of the render subprocess, in bytes.
 const MEMORY_MAX: u64 = 128 * 1024 * 1024;
 const SECONDS_MAX: u64 = 3;
 
-/// Wall-clock timeout for the subprocess. On a busy host it gets the CPU for only part of that
-/// time.
+/// Wall-clock timeout for the render subprocess. It is much longer than the CPU limit because a
+/// busy host gives the process only a share of the CPU.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum size of a rendered file, in bytes.

@@ -23,7 +23,7 @@ pub(super) struct Routes(pub(super) BTreeMap<Path, (Option<Stamp>, Route)>);
 pub(super) enum Route {
     Target(Fields),
     Matcher(Matcher),
-    /// A target whose secrets await approval. Its notifications wait, too.
+    /// A target whose secrets await approval. Notifications for it are queued until then.
     Withheld(Fields, UnapprovedError),
     /// The document cannot be used, for this reason.
     Refused(String),

@@ -17,7 +17,8 @@ use super::status::ConsumerStatus;
 /// Path of OpenSSH's public host key.
 const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
 
-/// Returns the path of a section's consumer: the section's own path, or an unused path below it.
+/// Returns the path that identifies the task which applies this section: the section's own path, or
+/// an unused path below it.
 pub(super) fn consumer_path(followed: HostConfigKind) -> Path {
     let (section, name) = (followed.section(), followed.name());
     let path = if section == name { name.to_owned() } else { format!("{section}/{name}") };
@@ -65,7 +66,8 @@ pub(super) async fn apply(
     let digest = digest(texts.iter().flat_map(|text| [text.name.as_str(), text.text.as_str()]));
     let is_known = last.as_ref() == Some(&digest);
     if !is_known && last.is_some() {
-        // An empty checkpoint still records that there may be something to remove.
+        // Invalidate the checkpoint by emptying it instead of deleting it. Its presence records
+        // that the host could still have files to remove.
         context.records.save(me, &String::new()).await;
     }
     let (section, table) = (followed.name().to_owned(), format!("follow.{}", followed.name()));
@@ -87,7 +89,8 @@ pub(super) async fn apply(
             }
         }
         Err(why) => {
-            // A failed command must run again, even if the files are already up to date.
+            // Invalidate the checkpoint, so that a failed command runs again even if the files are
+            // already up to date.
             context.records.save(me, &String::new()).await;
             Err(why)
         }

@@ -15,11 +15,12 @@ pub(super) type Fields = BTreeMap<String, Value>;
 /// A document's effective contents on this node.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct DocumentSnapshot {
-    /// The stamp of its latest change.
+    /// Identifies the document's latest change.
     pub(super) stamp: Stamp,
     /// The fields without secrets.
     pub(super) open: Fields,
-    /// All fields with secrets decrypted, if there are any and they were requested.
+    /// All fields, with secrets decrypted. `None` if the document has no secrets or they were not
+    /// requested.
     pub(super) whole: Option<Fields>,
 }
 

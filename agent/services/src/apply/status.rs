@@ -13,16 +13,17 @@ pub(super) enum ConsumerStatus {
     Pending,
     /// A change is being applied.
     Running,
-    /// Everything up to this stamp is applied.
+    /// All changes up to the one with this stamp are applied.
     Done(Option<Stamp>),
-    /// There is nothing to do, or root has not enabled it. In the latter case the message says how
-    /// to enable it.
+    /// There is nothing to do, or root has not enabled the feature on this host. In the latter case
+    /// the message says how to enable it.
     Off(Option<String>),
     /// The last run failed and will be retried.
     Failed(Arc<str>),
 }
 
-/// The settings that define a consumer. A section has none: root enables it on each host.
+/// The settings document that defines a hook, template, storage or metrics target. It is empty for
+/// a built-in section, which root enables on each host.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct ConsumerDescription {
     pub(super) stamp: Option<Stamp>,

@@ -19,7 +19,7 @@ use super::status::{ConsumerDescription, ConsumerStatus};
 /// Path prefix of storage documents.
 pub(super) const STORAGES: &str = "storage/";
 
-/// Path of the consumer that unmounts removed storages. No document has this path.
+/// Path that identifies the task which unmounts removed storages. No document has this path.
 pub(super) const SWEEP: &str = "storage";
 
 /// The table in the helper's allowlist that enables storages.
@@ -28,7 +28,8 @@ const TABLE: &str = "storage";
 /// The mount.cifs message for rejected credentials (`EACCES`).
 const ACCESS_DENIED_MESSAGE: &str = "mount error(13)";
 
-/// Interval between health probes of a storage. Each probe makes systemd start a root process.
+/// Interval between health probes of a storage. It is long because each probe makes systemd start a
+/// root process.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Maximum number of storages that a host sets up.
@@ -53,8 +54,9 @@ pub(super) fn for_this_node(
     })
 }
 
-/// Mounts a storage or creates its directory, and checks that it responds. `denied` remembers a
-/// rejected password, because retries from all nodes would make the server lock the account.
+/// Mounts a storage or creates its directory, and checks that it responds. A rejected password is
+/// remembered in `auth_error` and not tried again, because retries from all nodes would make the
+/// server lock the account.
 pub(super) async fn mount(
     path: &Path,
     denied: &OnceLock<String>,
@@ -63,11 +65,13 @@ pub(super) async fn mount(
     if let Some(why) = denied.get() {
         return Err(why.clone());
     }
-    // Do not decrypt a password on a host that mounts nothing.
+    // First check that mounts are enabled, so that a host that mounts nothing never decrypts the
+    // password.
     if let off @ Some(_) = context.helper.request_if_enabled(&Request::Mounts, TABLE).await? {
         return Ok(ConsumerStatus::Off(off));
     }
-    // Record that there may be something to unmount, for the next agent run.
+    // Persist that this host has mounted a storage, so that unmounting is still attempted after an
+    // agent restart.
     let sweep = sweep_path();
     if context.records.load::<bool>(&sweep).await.is_none() {
         context.records.save(&sweep, &true).await;

@@ -29,10 +29,11 @@ const DEPENDENCIES_MAX: usize = 100;
 /// Maximum size of the settings that a template reads, in bytes of JSON.
 const INPUT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Time that a consumer whose document has changed waits to be replaced.
+/// How long a render waits, after its template was edited, for its task to be replaced before it
+/// reports a failure.
 const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Default file modes, without and with secrets.
+/// Default mode of a generated file that contains no secrets.
 const MODE: &str = "0644";
 const MODE_WITH_SECRETS: &str = "0600";
 
@@ -44,7 +45,7 @@ pub(super) struct TemplateSpec {
     mode: Option<String>,
     owner: Option<String>,
     group: Option<String>,
-    /// The documents whose secrets the template may read.
+    /// The documents whose secrets the template is allowed to read.
     #[serde(default)]
     secrets: BTreeSet<String>,
     check: Option<String>,
@@ -94,8 +95,8 @@ impl Template {
         me: &Path,
         context: &ApplyContext,
     ) -> Result<Option<Stamp>, String> {
-        // Start without dependencies after a failure: the old ones may be too large and no longer
-        // needed.
+        // After a failure, start without the old dependencies, since they could be too large and no
+        // longer needed.
         let needs = if self.has_failed.swap(true, Relaxed) {
             BTreeSet::new()
         } else {
@@ -123,17 +124,20 @@ impl Template {
         if is_known && !context.helper.request(&Request::Compare(file.clone())).await? {
             return Ok(latest);
         }
-        // If the agent stops before the reload finishes, the next run repeats everything.
+        // Remove the checkpoint before writing, so that the next run repeats everything if the
+        // agent stops before the reload finishes.
         if last.is_some() {
             context.records.remove(me).await;
         }
         let written = context.helper.request_outcome(&Request::Write(file)).await?;
         if let (Err(_), Some(last)) = (&written, &last) {
-            // The file is unchanged, so reverting the setting needs no reload.
+            // The write was refused and the file is unchanged. Restore the checkpoint, so that
+            // reverting the setting causes no reload.
             context.records.save(me, last).await;
         }
         let is_changed = written?;
-        // Without a checkpoint, an earlier run may have been interrupted before the reload.
+        // Also reload if there is no checkpoint, because an earlier run could have been interrupted
+        // before its reload.
         if let Some(reload) = spec.reload.as_ref().filter(|_| is_changed || last.is_none()) {
             let (command, input, loads) = (reload.clone(), String::new(), Some(spec.file.clone()));
             context.helper.request(&Request::Run { command, input, has_secrets, loads }).await?;
@@ -160,7 +164,7 @@ impl Template {
         loop {
             // Register the dependencies first, so that any later change triggers another run.
             self.lock_needs().extend(needs.iter().cloned());
-            // Render one template at a time, because each may read a lot of data.
+            // Render one template at a time, because each can read a lot of data.
             let turn = context.rendering.lock().await;
             let (documents, latest) = self.read_inputs(me, &needs, context).await?;
             let job = RenderJob {
@@ -191,8 +195,8 @@ impl Template {
         }
     }
 
-    /// Reads the documents in batches, because the agent does nothing else during a query. A change
-    /// between two batches triggers another run.
+    /// Reads the documents that the template depends on. Works in batches, because a query blocks
+    /// the agent's only thread. A change between two batches triggers another run.
     async fn read_inputs(
         &self,
         me: &Path,
@@ -236,8 +240,8 @@ impl Template {
             let snapshots =
                 read(&context.membership, look).await.ok_or("the agent is stopping")??;
             let Some(snapshots) = snapshots else {
-                // Wait to be replaced by the consumer of the new version, so that no failure is
-                // reported.
+                // The template was edited meanwhile. Wait for this task to be replaced by one for
+                // the new version, so that no failure is reported.
                 sleep(REPLACED_WITHIN).await;
                 return Err("it was changed while it was rendered".to_owned());
             };

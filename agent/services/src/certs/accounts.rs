@@ -18,8 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::{CertContext, x509};
 use crate::acme::{AccountKey, AcmeError, Client, ExternalAccountBinding};
 
-/// Timeout for the online members' receipts during a rollover. The next constant is the timeout for
-/// open orders to finish.
+/// Timeout for the online members to confirm that they have stored a new account key.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
 const OPEN_ORDERS_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -29,7 +28,7 @@ pub enum OrderError {
     /// The request to the CA failed.
     #[error(transparent)]
     Ca(#[from] AcmeError),
-    /// The cluster could not do its part.
+    /// The operation failed on the cluster's side, not at the CA.
     #[error("{0}")]
     Here(String),
 }
@@ -111,8 +110,8 @@ impl CertContext {
             self.update_account(name, &account, [("key", Some(x509::generate(KeyType::P256)?))])
                 .await?;
         }
-        // Roll over first: the old key must not be registered again if the CA has accepted the new
-        // one.
+        // Finish a key rollover before registering. Otherwise the old key could be registered again
+        // after the CA has accepted the new one.
         if account.next_key.is_some() {
             self.roll_over(name, &self.account(name)?).await?;
         }
@@ -122,9 +121,9 @@ impl CertContext {
         }
     }
 
-    /// Clears an account's URL after `error`, so that it is registered again, if the CA does not
-    /// know its key under that URL. The CA may have lost the account, or both sides of a partition
-    /// may have written it.
+    /// Checks after `error` whether the CA still knows the account's key under the stored URL. If
+    /// not, clears the URL so that the account is registered again. This happens if the CA lost the
+    /// account, or if both sides of a partition wrote it.
     pub(super) async fn repair_account(
         &self,
         name: &str,
@@ -172,7 +171,8 @@ impl CertContext {
                     .await;
             quiet.map_err(|_| "orders of the account are still open".to_owned())?;
             match self.client(name).await?.change_key(&new.key).await {
-                // The reply may have been lost, or another node may have done it first.
+                // Fail only if the CA does not know the new key. The change can succeed despite an
+                // error, if the reply was lost or another node did it first.
                 Err(error) if new.find_account().await?.is_none() => Err(OrderError::Ca(error)),
                 _ => Ok(()),
             }
@@ -215,8 +215,8 @@ impl CertContext {
         }
     }
 
-    /// Sets and unsets fields of an account, unless its keys, URL or CA have changed since it was
-    /// `seen`.
+    /// Sets and unsets fields of an account. Does nothing if its keys, URL or CA no longer match
+    /// `expected`.
     async fn update_account<const N: usize>(
         &self,
         name: &str,
@@ -260,8 +260,8 @@ fn has_same_ca(a: &Account, b: &Account) -> bool {
     (&a.directory, &a.ca) == (&b.directory, &b.ca)
 }
 
-/// Returns an edit of the agent with its approval record. The agent approves only the keys that it
-/// supplies.
+/// Returns `edit` together with the records that approve the destination of its secrets. The agent
+/// approves only the secrets listed in `supplied`.
 fn with_approvals(
     replica: &Replica,
     edit: (Path, Edit),

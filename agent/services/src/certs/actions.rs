@@ -12,15 +12,14 @@ use peerage_model::certs::{
 use super::x509::{self, Chain};
 use super::{CertContext, KeyAndChain, OrderError, ca};
 
-/// Default, minimum and maximum interval between requests for the renewal window (RFC 9773, section
-/// 4.3).
+/// Default interval between requests for a certificate's renewal window (RFC 9773, section 4.3).
 const WINDOW_CHECK_DEFAULT: Duration = Duration::from_secs(6 * 3600);
 const WINDOW_CHECK_MIN: Duration = Duration::from_secs(60);
 const WINDOW_CHECK_MAX: Duration = Duration::from_secs(12 * 3600);
 
 impl CertContext {
-    /// Performs one action. The first failure is written to the record, so that every node can
-    /// report it.
+    /// Performs one action on a certificate. The first failure is written to the certificate's
+    /// record, so that every node can report it.
     pub(super) async fn perform(
         &self,
         case: &CertCase<'_>,
@@ -37,8 +36,8 @@ impl CertContext {
             NextAction::Revoke => self.revoke(case).await,
         };
         if let (Err(message), None) = (&done, case.last_failure()) {
-            // No retry delay is recorded: the job's own backoff paces these attempts, which cost
-            // the CA nothing.
+            // Record no retry delay. These attempts never reach the CA, so the job's own backoff is
+            // enough.
             let mut failure = case.failure_entry(message, self.now_ms(), 0);
             failure.retry_ms = failure.at_ms;
             self.write(&case.slot, vec![Entry::Trouble(Some(failure))]).await?;
@@ -60,7 +59,8 @@ impl CertContext {
         let (before, pair) = self.current_certificate(case).await?;
         let (before, mut issued) = (before.clone(), Box::new(before.clone()));
         let (key, material) = self.vault.store(case, pair).await?;
-        // Nodes that had the key stay on the list, so that the key gets replaced.
+        // Keep listing the nodes that received the key earlier. A listed node that should no longer
+        // have it causes the key to be replaced.
         issued.key.nodes.extend(key.nodes);
         let entries = vec![Entry::Issued(issued, material)];
         let if_same = move |now: &CertCase| (now.record.issued == Some(before)).then_some(entries);
@@ -141,7 +141,8 @@ impl CertContext {
             Err(why) => (Outcome::Failed(why.to_string()), format!("was not revoked: {why}")),
         };
         self.emit_event(&case.slot.name, &what);
-        // Discard the next key too: an attacker who stole the current one may also have it.
+        // Also discard the key prepared for the next certificate: an attacker who stole the current
+        // one could have it too.
         let no_next = Entry::Next(None, Default::default());
         self.write(&case.slot, vec![Entry::Revocation(Revocation { outcome, ..asked }), no_next])
             .await

@@ -13,8 +13,8 @@ use super::x509::{self, generation_error};
 /// Lifetime of a root, in seconds.
 const ROOT_SECONDS: u64 = 10 * 365 * 24 * 3600;
 
-/// A certificate is backdated by its lifetime divided by this, and by at most a day, because a
-/// client's clock may be behind.
+/// A certificate is backdated by its lifetime divided by this, and by at most a day, in case a
+/// client's clock is behind.
 const BACKDATE_DIVISOR: u64 = 50;
 const BACKDATE_SECONDS_MAX: u64 = 24 * 3600;
 
@@ -28,10 +28,11 @@ impl Root {
     /// Generates a root constrained to these domains and networks, or unconstrained if `permitted`
     /// is empty.
     pub fn new(datacenter: &str, permitted: &[String], now_ms: u64) -> Result<Self, String> {
-        // Two roots of one cluster need different names, or clients confuse them.
+        // Add a random suffix: two roots of one cluster need different names, or clients confuse
+        // them.
         let name = format!("peerage {datacenter:.40} CA {:08x}", rand::random::<u32>());
         let mut parameters = parameters(&[], &name, now_ms, ROOT_SECONDS)?;
-        // The only CA below it is the cross-signed next root.
+        // Allow one CA below this root, for the next root that it cross-signs during a rotation.
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let subtree = |text: &String| match text.parse() {
@@ -78,7 +79,8 @@ pub(super) fn sign(
     if x509::leaf(&x509::certificates(root)?[0])?.until_ms < now_ms + seconds * 1000 {
         return Err("the root of the internal CA expires soon: run `peerage ca rotate`".into());
     }
-    // Some clients check a common name that looks like a host name against the name constraints.
+    // Prefix the common name so that it does not look like a host name. Some clients would check
+    // that against the name constraints.
     let subject = format!("peerage {:.50}", names.first().map_or("", String::as_str));
     let mut parameters = parameters(names, &subject, now_ms, seconds)?;
     parameters.is_ca = IsCa::ExplicitNoCa;
@@ -111,8 +113,8 @@ fn parameters(
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, subject);
     parameters.use_authority_key_identifier_extension = true;
-    // In a root, this prevents the CA from signing code or email, which name constraints do not
-    // cover.
+    // Restrict the certificate to TLS servers. For a root, this prevents signing code or email,
+    // which name constraints do not cover.
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok(parameters)
 }

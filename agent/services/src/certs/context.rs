@@ -23,8 +23,8 @@ use super::vault::Vault;
 use crate::challenges::Prover;
 use crate::egress::Egress;
 
-/// Timeout for the key of a secret to arrive. A new member, or one that has just learned of the
-/// first secret, receives the key slightly later.
+/// Timeout for receiving the key that decrypts a secret. A new member, or one that has just learned
+/// of the cluster's first secret, gets the key slightly after the secret.
 const KEY_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The context in which this node runs the certificate jobs of one cluster. Errors are user-facing
@@ -80,7 +80,8 @@ impl CertContext {
         }
     }
 
-    /// Waits until `is_wanted` holds or the membership ends. The caller must apply a timeout.
+    /// Waits until `condition` is true of the cluster's certificate state, or the membership ends.
+    /// The caller must apply a timeout.
     pub async fn wait_until(&self, is_wanted: impl Fn(&Fleet) -> bool) {
         let mut views = self.membership.replica.views();
         let mut standings = self.membership.members.watch_statuses();
@@ -95,7 +96,8 @@ impl CertContext {
         }
     }
 
-    /// Decrypts a sealed field. Waits for the key if a present member has it.
+    /// Decrypts an encrypted field. If this node lacks the key and an online member has it, waits
+    /// for the key to arrive.
     pub async fn decrypt_secret(
         &self,
         path: &str,
@@ -143,7 +145,8 @@ impl CertContext {
         }
     }
 
-    /// Like [`commit`](Self::commit), for the record of a certificate that is still configured.
+    /// Runs `decide` on a certificate's latest state and commits the entries that it returns.
+    /// Writes nothing if the certificate is no longer configured. Returns whether it wrote.
     pub(super) async fn update(
         &self,
         slot: &Slot,

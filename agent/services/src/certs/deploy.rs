@@ -12,8 +12,7 @@ use super::x509::{self, Chain};
 use super::{CertContext, KeyAndChain};
 use crate::approval;
 
-/// Timeout for a program to serve a certificate after its reload. The next constant is the polling
-/// interval.
+/// Timeout for a program to start serving a new certificate after its reload.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -24,7 +23,8 @@ impl CertContext {
             return Ok(());
         };
         let own = case.slot.of(Some(case.fleet.me));
-        // A node restored from a backup has the record of its own certificate, but not the key.
+        // Request a renewal if the key is lost. A node restored from a backup has the record of its
+        // own certificate, but not the key.
         let is_lost = own == case.slot && self.vault.load(&own, &issued.key).await?.is_none();
         if is_lost && case.renewal_need().0 == Reason::Age {
             let asked_ms = self.now_ms().max(issued.fulfils.saturating_add(1));
@@ -32,8 +32,8 @@ impl CertContext {
         }
         let outcome = self.install_and_verify(case).await;
         let (fault, serial) = (outcome.clone().err(), &issued.leaf.serial);
-        // A failing command's message may differ each time, which must not cause a commit each
-        // time.
+        // Compare only success or failure, not the error text. A failing command's message can
+        // differ each time, which must not cause a commit each time.
         if case
             .deployment_status(case.fleet.me)
             .is_some_and(|it| it.fault.is_some() == fault.is_some())

@@ -27,8 +27,8 @@ pub(super) enum CertJob {
 }
 
 impl CertJob {
-    /// Returns the concurrency limit for this kind of job. Each account's coordinator limits its
-    /// orders further.
+    /// Returns the concurrency limit for this kind of job. Orders are limited further by the node
+    /// that coordinates each ACME account.
     fn concurrency_limit(&self) -> usize {
         match self {
             Self::Order(_) => 64,
@@ -38,7 +38,7 @@ impl CertJob {
     }
 }
 
-/// A job's result: its cooldown, or its error.
+/// A job's result: the delay before it can run again, or its error.
 pub(super) type CertJobResult = Result<Duration, String>;
 
 /// The certificate jobs of a node.
@@ -84,8 +84,8 @@ impl CertJobPool {
         }
     }
 
-    /// Ends the scheduling pass that started at `begun`. Drops the jobs that were not offered, and
-    /// returns when the first cooldown ends.
+    /// Ends the scheduling pass that started at `pass_start`. Forgets the finished jobs that the
+    /// pass did not request, and returns when the first cooldown ends.
     pub(super) fn end_round(&mut self, begun: Instant) -> Option<Instant> {
         self.states
             .retain(|_, it| std::mem::take(&mut it.is_offered) || it.cooldown_until.is_none());

@@ -42,8 +42,8 @@ const VAULT_DIR: &str = "certs";
 pub struct Certs(watch::Sender<Option<Arc<CertContext>>>);
 
 impl Certs {
-    /// Spawns the task that orders, renews and deploys certificates in each cluster that the node
-    /// is in. `sessions` carries other members' requests to answer challenges.
+    /// Spawns the task that orders, renews and deploys certificates while the node is in a cluster.
+    /// `sessions` receives other members' requests to serve ACME challenges.
     pub fn spawn(
         node: Arc<Node>,
         helper: HelperClient,

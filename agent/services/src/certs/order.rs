@@ -19,7 +19,8 @@ use crate::challenges::{Claim, Proof};
 /// Maximum pause of an account's orders after a CA failure without `Retry-After`, in seconds.
 const PAUSE_SECONDS: u64 = 10;
 
-/// Number of attempts that reuse one order. A CA may leave an order unfinished for days.
+/// Maximum number of attempts that reuse one ACME order. It is capped because a CA can leave an
+/// order unfinished for days.
 const ATTEMPTS_PER_ORDER_MAX: u32 = 3;
 
 /// An order attempt in progress.
@@ -31,13 +32,14 @@ struct OrderAttempt<'a> {
     directory: &'a str,
     order: Order,
     proof: Option<Proof>,
-    /// The CA rate limits that a failure counts against: failed validations, or an unusable
-    /// certificate.
+    /// The CA rate limits that this attempt counts against if it fails. They are consumed by failed
+    /// validations, or by the issuance of an unusable certificate.
     wasted: Vec<Bucket>,
 }
 
 impl CertContext {
-    /// Runs a permitted order until it succeeds, fails, or is no longer assigned to this node.
+    /// Runs an ACME order that has been granted a permit, until it succeeds, fails, or is no longer
+    /// assigned to this node.
     pub(super) async fn order(&self, case: &CertCase<'_>) -> Result<(), String> {
         let (Issuer::Acme { account: name, plugin, profile }, Some(order), Some(next)) =
             (&case.spec.issuer, case.record.order.clone(), case.next_key())
@@ -130,7 +132,8 @@ impl OrderAttempt<'_> {
         if let Some(name) = names.iter().find(|name| !chain.leaf.names.contains(name)) {
             return Err(format!("the CA left {name} out of the certificate").into());
         }
-        // Such a certificate would be renewed in an endless loop.
+        // Reject a certificate that has already used up 90% of its lifetime, because it would be
+        // renewed in an endless loop.
         if chain.leaf.at_ms(900) < self.context.now_ms() {
             return Err("the new certificate is about to expire: check this node's clock"
                 .to_owned()
@@ -186,7 +189,8 @@ impl OrderAttempt<'_> {
         Ok(offers)
     }
 
-    /// Publishes the challenges and commits the pre-flight findings.
+    /// Publishes the challenges, checks that they are visible (the pre-flight check), and commits
+    /// the findings.
     async fn publish(&mut self) -> Result<(), String> {
         let (Some(proof), challenges) = (&self.proof, &self.order.challenges) else {
             return Ok(());
@@ -243,7 +247,7 @@ impl OrderAttempt<'_> {
         })
     }
 
-    /// Commits a step, unless another attempt has taken over.
+    /// Records the order's progress in the replica, unless another attempt has taken over.
     async fn commit_step(&mut self, step: Step, more: Option<Entry>) -> Result<(), String> {
         (self.order.step, self.order.at_ms) = (step, self.context.now_ms());
         let number = self.order.attempt;
@@ -310,7 +314,7 @@ impl OrderAttempt<'_> {
     }
 }
 
-/// Returns whether this is the attempt in the record.
+/// Returns whether `attempt` is the order attempt that the certificate's record currently names.
 fn is_current_attempt(case: &CertCase, attempt: Option<u64>) -> bool {
     case.record.order.as_ref().is_some_and(|order| order.attempt == attempt)
 }

@@ -21,8 +21,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Maximum interval between passes, in milliseconds. Deadlines use the wall clock, which may be
-/// stepped.
+/// Maximum interval between scheduler passes, in milliseconds. It is capped because deadlines use
+/// the wall clock, which can jump.
 const RECONCILE_INTERVAL_MS: u64 = 60_000;
 
 /// The state of the reconcile loop, which owns the jobs.
@@ -30,7 +30,8 @@ pub(super) struct CertScheduler {
     context: Arc<CertContext>,
     web: WebCertificate,
     jobs: CertJobPool,
-    /// The attempts that are eligible for a permit, and since when.
+    /// The order attempts that are waiting only for their permit to start, each with the time since
+    /// when, in Unix milliseconds.
     unpermitted: BTreeMap<u64, u64>,
     /// The problems that the notice currently reports.
     reported: BTreeSet<(String, CertState)>,
@@ -38,7 +39,7 @@ pub(super) struct CertScheduler {
     wake_ms: u64,
     /// Number of members that were offline in the last pass.
     away: usize,
-    /// When that number last decreased, in Unix milliseconds.
+    /// When an offline member last came back, in Unix milliseconds.
     returned_ms: u64,
 }
 
@@ -99,7 +100,8 @@ impl CertScheduler {
         let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();
         self.reconcile_web_ui(fleet, &cases);
         cases.iter().for_each(|case| self.reconcile_certificate(fleet, case));
-        // A node that has just started may not have all records yet.
+        // Clean up only after an hour of uptime, because a node that has just started might not
+        // have all records yet.
         if fleet.now_ms > fleet.started_ms + HOUR.as_millis() as u64 {
             self.jobs.offer(CertJob::Sweep, 0, || sweep(self.context.clone()));
         }
@@ -283,7 +285,7 @@ async fn install_in_web_ui(
     done
 }
 
-/// Grants permits to these attempts, if the queue still allows it.
+/// Allows these order attempts to start, if the account's queue still permits it.
 async fn grant_permits(
     context: Arc<CertContext>,
     account: Arc<str>,

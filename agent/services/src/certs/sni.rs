@@ -16,7 +16,8 @@ impl ResolvesServerCert for SniResolver {
         let fits = |name: &String| match (hello.server_name(), name.strip_prefix("*.")) {
             (Some(asked), Some(domain)) => asked.split_once('.').is_some_and(|it| it.1 == domain),
             (Some(asked), None) => asked == name,
-            // A client that connects to an IP address sends no name.
+            // A client that connects to an IP address sends no SNI name, so choose a certificate
+            // that lists an IP address.
             (None, _) => name.parse::<IpAddr>().is_ok(),
         };
         let chosen = self.0.iter().find(|(names, _)| names.iter().any(fits));

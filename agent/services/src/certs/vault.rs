@@ -21,8 +21,8 @@ use tokio::task::spawn_blocking;
 
 use super::x509;
 
-/// Minimum age of an unreferenced file before it is removed, because its record is written after
-/// the file.
+/// Minimum age of an unreferenced key file before it is removed. A new file is briefly
+/// unreferenced, because it is written before its record.
 const ORPHAN_MIN_AGE: Duration = Duration::from_secs(600);
 
 /// A private key and its chain, in PEM.
@@ -95,8 +95,8 @@ impl Vault {
         self.replica.read(open).await.map_err(|error| error.to_string())
     }
 
-    /// Removes the files of all keys except `ids`. A valid certificate is kept anyway, because its
-    /// record may be damaged.
+    /// Removes the files of all keys except `ids`. A file with an unexpired certificate is kept
+    /// anyway, in case its record is damaged.
     pub(super) async fn retain(&self, ids: BTreeSet<String>, now_ms: u64) -> Result<(), String> {
         let sweep = move |folder: &Path| {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {

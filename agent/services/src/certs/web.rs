@@ -43,9 +43,9 @@ const RENEW_BEFORE_EXPIRY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Minimum interval between checks of the names and files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Grace period for a clock that is behind the stored certificate. A host without a hardware clock
-/// boots in the past and soon gets the time from the network. Until then the stored certificate is
-/// kept, so its known fingerprint survives.
+/// How long the stored certificate is kept although it appears to come from the future. A host
+/// without a hardware clock boots with a past date and soon gets the time from the network. Waiting
+/// for that preserves the certificate's known fingerprint.
 const CLOCK_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 /// The ALPN protocols that the node offers (RFC 7301).
@@ -121,8 +121,8 @@ struct WebCertificateState {
     last_check: Option<Instant>,
     /// The stored self-signed certificate.
     stored: Option<SelfSignedCertificate>,
-    /// A provisional self-signed certificate, used but not stored while the clock may be wrong, and
-    /// when it was created.
+    /// A temporary self-signed certificate and its creation time. It is served but not stored while
+    /// the clock is suspected to be wrong.
     provisional: Option<(Instant, SelfSignedCertificate)>,
 }
 
@@ -138,7 +138,7 @@ struct SelfSignedCertificate {
 }
 
 impl WebCertificate {
-    /// Creates a provider for `source`. `kept` is the stored value of [`META_WEB`].
+    /// Creates a provider for `source`. `stored` is the stored value of [`META_WEB`].
     pub fn new(source: Source, kept: Option<&Vec<u8>>, store: Store, clock: Clock) -> Self {
         let kept = kept.and_then(|kept| codec::decode(kept, STORED_BYTES_MAX).ok());
         let state =
@@ -206,7 +206,8 @@ impl WebCertificate {
                 vec![file_version(certificate)?, file_version(key)?]
             }
         };
-        // Removing an address, which may come back, does not justify a new fingerprint.
+        // Keep the certificate as long as it covers all current names. Removing an address, which
+        // could come back, does not justify a new fingerprint.
         let is_for = |had: &[String]| made_of.iter().all(|name| had.contains(name));
         let holds = |current: &ActiveCertificate| match &self.0.source {
             Source::Own(_) => is_for(&state.made_of) && is_fresh(current.expires_ms, now_ms),
@@ -297,7 +298,7 @@ fn generate_self_signed(
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    // Backdate by a day, because a browser's clock may be behind.
+    // Backdate by a day, in case a browser's clock is behind.
     const DAY_MS: u64 = 24 * 3600 * 1000;
     let (year, month, first) = calendar_date(now_ms.saturating_sub(DAY_MS));
     parameters.not_before = rcgen::date_time_ymd(year, month, first);

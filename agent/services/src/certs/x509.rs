@@ -59,7 +59,7 @@ pub(super) fn signing_request(key: &str, names: &[String]) -> Result<Vec<u8>, St
 pub struct Chain {
     /// The parsed leaf certificate.
     pub leaf: Leaf,
-    /// The type of its key, or the closest type that peerage generates.
+    /// The type of the leaf's key, or the closest type that peerage generates.
     pub key_type: KeyType,
     /// The chain in PEM, with anything other than certificates removed.
     pub pem: String,

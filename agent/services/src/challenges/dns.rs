@@ -18,13 +18,11 @@ use super::transport::exchange;
 
 const PORT: u16 = 53;
 
-/// Timeout for one query. The next constant is the delay before the next server is queried in
-/// parallel.
+/// Timeout for one DNS query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const NEXT_SERVER_AFTER: Duration = Duration::from_millis(200);
 
-/// Maximum number of a zone's name servers that are queried. The next constant limits the length of
-/// a CNAME chain.
+/// Maximum number of a zone's name servers that are queried.
 const SERVERS_MAX: usize = 16;
 const CNAMES_MAX: usize = 8;
 
@@ -46,7 +44,7 @@ pub(super) enum DnsError {
 /// A resolver that uses a plugin's name servers. It caches delegations, so create a new one for
 /// each use.
 pub(super) struct ChallengeResolver {
-    /// Never empty.
+    /// The recursive resolvers to use. Never empty.
     resolvers: Vec<SocketAddr>,
     nameservers: Vec<SocketAddr>,
     /// The servers for each name whose NS records were queried. Empty if the name is not a zone
@@ -79,8 +77,8 @@ impl ChallengeResolver {
         for _ in 0..=CNAMES_MAX {
             let servers = self.servers_of(&name).await;
             let reply = match query_any(&servers, &name, kind).await {
-                // A CNAME may point outside the plugin's servers, and a firewall may allow only the
-                // resolvers.
+                // Fall back to the recursive resolvers: a CNAME can point outside the plugin's
+                // servers, and a firewall might allow only the resolvers.
                 Err(error @ (DnsError::NotServed(_) | DnsError::NoResponse(..)))
                     if servers != self.resolvers =>
                 {
@@ -136,8 +134,8 @@ impl ChallengeResolver {
     /// Returns the servers to query for a zone. Empty if the name is not a zone apex.
     async fn delegation(&self, zone: &Name) -> Vec<SocketAddr> {
         let hosts = match query_any(&self.resolvers, zone, RecordType::NS).await {
-            // This resolver is an authoritative server, and could not resolve the other servers'
-            // names.
+            // The configured resolver is an authoritative server without recursion. Query it
+            // directly, since it cannot resolve the names of the zone's other servers.
             Ok(reply) if reply.authoritative && !reply.recursion_available => {
                 return self.resolvers.clone();
             }

@@ -21,10 +21,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::listener::{Http01Listener, LeasedHosts};
 
-/// Time that a lease lasts beyond the pre-flight check, for the CA to validate.
+/// Extra time that an http-01 lease lasts after the pre-flight check, so that the CA can validate
+/// the challenge.
 pub(super) const VALIDATION_MAX: Duration = Duration::from_secs(300);
 
-/// Maximum number of leases in total. The next constant is the limit per member.
+/// Maximum total number of leases under which this node serves http-01 challenges.
 const LEASES_MAX: usize = 1024;
 pub(super) const LEASES_EACH_MAX: usize = 256;
 
@@ -50,10 +51,11 @@ pub(super) struct Leases {
 
 #[derive(Default)]
 struct LeaseTable {
-    /// Oldest first.
+    /// The active leases, oldest first.
     leases: Vec<Lease>,
     listeners: BTreeMap<ChallengeEndpoint, Http01Listener>,
-    /// Recently closed leases. Each request has its own stream, so a close can overtake its lease.
+    /// The ids of recently closed leases. Each request has its own stream, so a request to close a
+    /// lease can arrive before the request to open it.
     closed: VecDeque<LeaseId>,
 }
 
@@ -61,7 +63,7 @@ struct Lease {
     id: LeaseId,
     place: ChallengeEndpoint,
     answers: Arc<LeasedHosts>,
-    /// The tokens whose files may exist.
+    /// The tokens for which a webroot file might exist.
     files: BTreeSet<String>,
     until: Instant,
 }
@@ -199,7 +201,8 @@ impl Leases {
     async fn remove_files(&self, root: &Path, tokens: &[String]) -> bool {
         for token in tokens {
             if let Err(why) = self.set_file(root, token.clone(), None).await {
-                // This is expected on a node that does not allow the webroot.
+                // Log at debug level only, because this is expected on a node whose allowlist lacks
+                // the webroot.
                 tracing::debug!("a challenge is not removed from {}: {why}", root.display());
                 return false;
             }

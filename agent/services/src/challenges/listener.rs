@@ -112,8 +112,8 @@ fn challenge_response(
     let host = authority.host().trim_matches(['[', ']', '.']);
     let named =
         leased.iter().rfind(|lease| lease.hosts.iter().any(|ours| is_same_host(ours, host)));
-    // A proxy may put its upstream into `Host`. The response is still unambiguous if all leases
-    // belong to one account.
+    // If no lease matches, a reverse proxy could have rewritten `Host`. The response is still
+    // unambiguous if all leases belong to one account.
     let is_sole =
         |one: &&Arc<LeasedHosts>| leased.iter().all(|other| other.thumbprint == one.thumbprint);
     let lease = named.or_else(|| leased.last().filter(|one| is_proxied && is_sole(one)))?;

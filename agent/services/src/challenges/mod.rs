@@ -40,15 +40,15 @@ pub use proof::Proof;
 
 const KIND: StreamKind = StreamKind::Challenge;
 
-/// Maximum number of concurrent peer requests. The next constant limits the pre-flight checks among
-/// them.
+/// Maximum number of concurrent challenge requests from peers.
 const SESSIONS_MAX: usize = 128;
 const CHECKS_MAX: usize = 8;
 
 /// Timeout for transferring a request or a reply.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for a plugin's settings to arrive if a request overtook them.
+/// Timeout for a plugin's settings to replicate to this node, if a request that names the plugin
+/// arrives first.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before a busy peer is asked again.
@@ -87,8 +87,8 @@ impl Prover {
         tokio::join!(serving, self.leases.run_expiry());
     }
 
-    /// Begins a proof. For http-01 the members start serving now, so call this before placing the
-    /// order.
+    /// Begins proving control of an order's names. For http-01 the members start serving now, so
+    /// call this before placing the order.
     ///
     /// # Errors
     /// If the plugin cannot prove these names from this node, or no node can serve the challenges.
@@ -101,7 +101,7 @@ impl Prover {
         let Ok(Ok(Some(frame))) = reading.await else { return };
         let roster = self.membership.roster();
         let is_accepted = roster.is_current(&from) && roster.may_accept(&from);
-        // A stream error means that the requester has gone away.
+        // Stream errors below are ignored, because they only mean that the requester has gone away.
         let reply = match ChallengeRequest::decode(&frame) {
             Ok(request) if is_accepted => self.handle_request(from, request).await,
             Ok(_) => Reply::Refused("the node that orders is no accepted member".into()),

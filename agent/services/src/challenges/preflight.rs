@@ -18,7 +18,7 @@ use super::fetch::{ADDRESSES_MAX, PreflightError, fetch};
 use super::transport::lacks_route;
 use super::{Claim, domain_of};
 
-/// Timeout for checking all challenges. The next constant is the timeout for one address.
+/// Timeout for checking all challenges of an order.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -28,7 +28,7 @@ const CONCURRENT_NAMES_MAX: usize = 8;
 /// A checked target and its result.
 type TargetCheck = (String, Result<(), PreflightError>);
 
-/// Checks each challenge once.
+/// Checks once, for each challenge, that a CA would find it.
 pub(super) async fn check_all(
     plugin: &Plugin,
     claim: &Claim,
@@ -56,7 +56,8 @@ impl PreflightChecker<'_> {
     async fn check_with_timeout(&self, challenge: &Challenge) -> Vec<ChallengeObservation> {
         let checking = async {
             let _turn = self.permits.acquire().await;
-            // The future is large, so it is only allocated once the name has a permit.
+            // Box the future because it is large. It is then only allocated once this check has a
+            // permit.
             Box::pin(self.check(challenge)).await
         };
         let checked = timeout(CHECK_TIMEOUT, checking).await.unwrap_or_else(|_| {
@@ -117,8 +118,8 @@ impl PreflightChecker<'_> {
         let servers = self.dns.servers_of(&place).await;
         let mut checked =
             join_all(servers.into_iter().map(|server| check_txt(server, &place, &value))).await;
-        // Most name servers have both an IPv4 and an IPv6 address, and checking one of them is
-        // enough.
+        // Ignore unroutable IPv6 addresses if another check passed. Most name servers also have an
+        // IPv4 address, and checking one is enough.
         if checked.iter().any(|(_, outcome)| outcome.is_ok()) {
             for (target, outcome) in
                 checked.iter_mut().filter(|one| one.1 == Err(PreflightError::NoRoute))
@@ -134,7 +135,7 @@ impl PreflightChecker<'_> {
         for domain in ancestry(&parse_name(domain_of(name))?) {
             let found: Vec<_> = match self.dns.resolve(&domain, RecordType::CAA).await {
                 Ok((_, found)) => found.into_iter().filter_map(caa_of).collect(),
-                // The servers of a private zone do not serve its parents.
+                // Stop if the parent domain is not served, as with the servers of a private zone.
                 Err(DnsError::NotServed(_)) => break,
                 Err(error) => return Err(format!("{}: {error}", display_name(&domain))),
             };

@@ -21,17 +21,17 @@ use super::preflight::{CHECK_TIMEOUT, check_all};
 use super::records::TxtRecords;
 use super::{Claim, Prover, not_for_this_node};
 
-/// Timeout for a peer to confirm a lease. The peer continues to set it up after that.
+/// Timeout for a peer to confirm that it serves http-01 challenges. The peer continues its setup
+/// even after the timeout.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout for a peer whose reply the order does not need.
+/// Timeout for requests to peers whose reply is not essential to the order.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `publish` renews leases that are older than this.
+/// Age after which [`Proof::publish`] renews the peers' leases for serving http-01 challenges.
 const RENEW_AFTER: Duration = Duration::from_secs(30);
 
-/// Number of peers that take part in the pre-flight check. The next constant is the number of
-/// candidates that are tried.
+/// Maximum number of peers that take part in the pre-flight check.
 const VANTAGE_PEERS_MAX: usize = 2;
 const CANDIDATES_MAX: usize = 4;
 
@@ -41,8 +41,8 @@ const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration
 /// Maximum number of node refusals quoted in a message.
 const REFUSALS_SHOWN_MAX: usize = 3;
 
-/// A proof in progress. If it is dropped without [`close`](Self::close), its leases expire on their
-/// own.
+/// The ACME challenges of one order, while they are being served. If it is dropped without
+/// [`close`](Self::close), its leases expire on their own.
 pub struct Proof {
     prover: Prover,
     plugin: Plugin,
@@ -120,8 +120,8 @@ impl Proof {
             }
             sleep_until(deadline.min(Instant::now() + ROUND_BACKOFF.wait(round))).await;
             round += 1;
-            // A node may have restarted or acquired its port in the meantime. The next round shows
-            // the outcome.
+            // Request the leases again, since a node could have restarted or obtained its port in
+            // the meantime. Ignore the result: the next round shows it.
             if self.records.is_none() && round.is_power_of_two() && Instant::now() < deadline {
                 let _ = self.request_leases(challenges).await;
             }
@@ -166,15 +166,17 @@ impl Proof {
         nodes.into_iter().filter(|node| self.plugin.is_for(node)).collect()
     }
 
-    /// Returns the tokens that need a webroot file. A listener does not need to know them.
+    /// Returns the tokens that need a file in a webroot. Empty for other plugins, whose listener
+    /// computes the response from the token.
     fn webroot_tokens(&self, challenges: &[Challenge]) -> Vec<String> {
         let is_webroot = matches!(self.plugin.method, Method::Webroot { .. });
         let filed = challenges.iter().filter(|one| is_webroot && is_token(&one.token));
         filed.map(|one| one.token.clone()).collect()
     }
 
-    /// Returns the first peers that reply to an empty check. A real check can be slow, so it would
-    /// not detect an unresponsive peer quickly.
+    /// Picks the peers that will run the pre-flight check: the first ones to reply to an empty
+    /// check request. A real check can be slow, so it would not detect an unresponsive peer
+    /// quickly.
     async fn vantage_peers(&self) -> Vec<NodeId> {
         let membership = &self.prover.membership;
         let mut candidates = Vec::from_iter(membership.members.alive());
@@ -219,12 +221,13 @@ impl Proof {
     }
 
     fn check_request(&self, challenges: &[Challenge]) -> ChallengeRequest {
-        // The challenges carry the names.
+        // Omit the names from the claim, since the challenges already carry them.
         let claim = Claim { names: Vec::new(), ..self.claim.clone() };
         ChallengeRequest::Check { claim, challenges: challenges.to_vec() }
     }
 
-    /// Appends the nodes' lease refusals to HTTP failures, which they may have caused.
+    /// Appends to each HTTP failure the reasons why nodes refused to serve challenges, since those
+    /// are a likely cause.
     async fn annotate_with_refusals(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
         if let Some(refusals) = self.refusals().await {
             let of_http = findings.iter_mut().filter(|one| one.target.starts_with("http"));

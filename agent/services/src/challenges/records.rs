@@ -27,8 +27,8 @@ pub(super) struct TxtRecords {
     dns: ChallengeResolver,
     alias: Option<String>,
     thumbprint: String,
-    /// The name at which the record for each domain and token was written. Tracked because a hook
-    /// may fail if a value is added twice.
+    /// The DNS name at which each (domain, token) pair was written. Tracked because a hook can fail
+    /// if a value is added twice.
     written: Mutex<BTreeMap<(String, String), Name>>,
 }
 
@@ -112,8 +112,8 @@ impl TxtRecords {
         match self.dns.resolve(&name, RecordType::CNAME).await {
             Ok((target, _)) => Ok(target),
             Err(error @ DnsError::Loop) => Err(format!("{}: {error}", display_name(&name))),
-            // Most names have no CNAME, and a node that cannot query DNS may still be able to
-            // update it.
+            // If the lookup fails, assume no CNAME. Most names have none, and a node that cannot
+            // query DNS might still be able to update it.
             Err(_) => Ok(name),
         }
     }
@@ -174,7 +174,7 @@ async fn decrypt_field<T: DeserializeOwned>(
             )
         })?;
     }
-    // serde's error message would quote the secret.
+    // Discard serde's error message, because it would quote the secret.
     serde_json::from_value(value)
         .map_err(|_| format!("`{name}` of the plugin {plugin} is malformed: set it again"))
 }

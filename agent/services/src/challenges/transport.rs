@@ -15,11 +15,12 @@ const TCP_FALLBACK_DELAY: Duration = Duration::from_secs(1);
 /// Maximum size of a UDP reply, in bytes.
 const DATAGRAM_BYTES_MAX: usize = 4096;
 
-/// Flags in the third byte of a message (RFC 1035, section 4.1.1).
+/// The QR flag in the third byte of a DNS message, which marks a reply (RFC 1035, section 4.1.1).
 const IS_REPLY: u8 = 0x80;
 const IS_TRUNCATED: u8 = 0x02;
 
-/// Sends a message and returns the reply. The server may receive the message twice.
+/// Sends a DNS message and returns the reply. The server can receive the message twice, over UDP
+/// and over TCP.
 pub(super) async fn exchange(
     server: SocketAddr,
     message: &[u8],

@@ -71,7 +71,7 @@ impl Egress {
                 AsyncSmtpConnection::connect_with_transport(stream, &hello).await?;
             if to.mode == Security::Starttls {
                 let name = to.server.clone();
-                // Blocks while it loads the host's root certificates.
+                // Use a blocking thread, because this loads the host's root certificates from disk.
                 let tls = spawn_blocking(move || TlsParameters::new(name)).await??;
                 connection.starttls(tls, &hello).await?;
             }
@@ -97,7 +97,8 @@ async fn send_to_recipients(
     mail: &Message,
 ) -> Result<(), smtp::Error> {
     let (envelope, text) = (mail.envelope(), mail.formatted());
-    // Only addresses can be other than ASCII (RFC 6531): all else is encoded.
+    // Non-ASCII text can only come from an address, since everything else is encoded. It requires
+    // SMTPUTF8 (RFC 6531).
     let options = match text.is_ascii() {
         true => Vec::new(),
         false => {

@@ -25,8 +25,8 @@ pub use http::Http;
 pub use mail::compose;
 pub use session::Session;
 
-/// Maximum number of concurrent DNS lookups. Each blocks a thread, and the mesh needs threads for
-/// its own lookups.
+/// Maximum number of concurrent DNS lookups. It is small because each blocks a thread, and
+/// connections to peers need threads for their own lookups.
 const LOOKUPS_MAX: usize = 2;
 
 /// Maximum number of addresses tried per server. Attempts are staggered by `ATTEMPT_DELAY` (RFC

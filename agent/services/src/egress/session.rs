@@ -47,8 +47,8 @@ impl Session {
     /// Sends a request and reads the whole response.
     ///
     /// # Errors
-    /// The server is unreachable or untrusted, or closes the connection. It may still have received
-    /// the request.
+    /// The server is unreachable or untrusted, or closes the connection. It could still have
+    /// received the request.
     pub async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
         let url = request.url.parse::<Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
         let url = url.ok_or("the address does not begin with https://")?;

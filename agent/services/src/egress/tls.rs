@@ -25,7 +25,8 @@ const ROOTS_TTL: Duration = Duration::from_secs(300);
 pub(super) struct Roots(Mutex<Option<(Instant, Arc<RootCertStore>)>>);
 
 impl Roots {
-    /// Performs a TLS handshake with `host`. Verifies its certificate if `is_verified`.
+    /// Performs a TLS handshake with `host`. Verifies its certificate if `verify_certificate` is
+    /// set.
     pub(super) async fn handshake(
         &self,
         stream: TcpStream,
@@ -35,7 +36,8 @@ impl Roots {
         let roots = if is_verified { Some(self.current().await?) } else { None };
         let secured = handshake(stream, host, roots).await;
         if secured.is_err() {
-            // Clear the cache: the missing CA may be installed before the next attempt.
+            // Clear the cached roots after a failure, in case the missing CA is installed before
+            // the next attempt.
             *self.0.lock().await = None;
         }
         secured

@@ -23,21 +23,18 @@ use super::local::{InventoryStage, LocalGuests};
 use super::sampling::Samples;
 use super::source;
 
-/// Interval between engine discovery runs. The next constant is the number of runs between reads of
-/// the host's MAC addresses and machine id.
+/// Interval between scans for installed engines.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 const SCANS_PER_IDENTITY_READ: u32 = 12;
 
-/// Interval between load samples. The next constant is the shorter delay for a guest that has just
-/// started.
+/// Interval between samples of the guests' CPU and memory usage.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 const FIRST_SAMPLE_DELAY: Duration = Duration::from_millis(600);
 
 /// Time to wait for the first listing of all engines before a partial inventory is shown.
 const STARTUP_WAIT: Duration = Duration::from_secs(1);
 
-/// Cache file of the containers that systemd units run. The next constants are the cache file of
-/// all guests and the minimum interval between its writes.
+/// Name of the cache file that lists the containers run by systemd units.
 const UNITS: &str = "units";
 const LAST_KNOWN: &str = "own";
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
@@ -45,7 +42,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Capacity of the report queue.
 const REPORTS_MAX: usize = 16;
 
-/// Spawns the task. The returned sender accepts containers whose units no longer exist.
+/// Spawns the collector task. Returns a watch on this node's guests, and a sender for reporting
+/// containers whose systemd unit no longer exists.
 pub(super) fn spawn(
     places: EnginePaths,
     helper: HelperClient,
@@ -150,7 +148,8 @@ impl CollectorTask {
         mut lost: mpsc::Receiver<GuestKey>,
     ) {
         let start = Instant::now();
-        // A job's deadline is `None` while it is running.
+        // The times of the next engine scan and the next load sample. Each is `None` while that job
+        // is running.
         let (mut find_at, mut sample_at) = (Some(start), None);
         let (mut finds, mut is_sampling, mut sampled_all) = (0, false, start);
         loop {
@@ -209,7 +208,8 @@ impl CollectorTask {
     fn start_scan(&mut self, reads_identity: bool) {
         let (places, before) = (self.places.clone(), self.host.clone().unwrap_or_default());
         let inventory = self.own.borrow().inventory.clone();
-        // A rootless container's unit is in a home directory, which the agent cannot read.
+        // Check only rootful containers: a rootless container's unit file is in a home directory,
+        // which the agent cannot read.
         let stopped = self
             .collector
             .units()
@@ -242,8 +242,8 @@ impl CollectorTask {
     /// Starts a task for each new engine and stops those of removed engines. Returns whether
     /// anything changed.
     fn apply_scan(&mut self, host: HostScan) -> bool {
-        // A unit must be missing in two scans, because `systemctl daemon-reload` regenerates
-        // Quadlet's files.
+        // Treat a unit as removed only if two scans in a row miss it, because
+        // `systemctl daemon-reload` briefly deletes the files that Podman's Quadlet generates.
         let before = self.host.iter().flat_map(|before| &before.lost_units);
         before
             .filter(|key| host.lost_units.contains(key))

@@ -26,7 +26,7 @@ use super::power::{Power, PowerRequest};
 /// A request to drain or resume.
 #[derive(Clone)]
 pub struct Drain {
-    /// The cluster in which it is recorded.
+    /// The cluster in which the maintenance state is recorded.
     pub membership: Arc<Membership>,
     /// The requester.
     pub actor: Actor,
@@ -44,7 +44,7 @@ pub struct Drains {
     own: watch::Receiver<LocalGuests>,
     power: Arc<Power>,
     lock: Arc<Mutex<()>>,
-    /// Number of resumes waiting for the lock. A running drain aborts for them.
+    /// Number of resume requests waiting for the lock. A running drain aborts if there is one.
     waiting: AtomicU32,
 }
 

@@ -20,10 +20,11 @@ const COMPLETE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct LocalGuests {
     pub(super) inventory: Arc<Inventory>,
     pub(super) summary: Summary,
-    /// The previous inventory and its digest, so that a member that is one change behind gets a
-    /// delta.
+    /// The previous inventory and its digest. Used to send a delta to a member that still has that
+    /// inventory.
     pub(super) before: Option<(u64, Arc<Inventory>)>,
-    /// The loads, in the order of the guests. `sample` changes with each new sample.
+    /// The CPU and memory usage of each guest, in the order of the inventory. `sample` changes with
+    /// each new measurement.
     pub(super) loads: Arc<[Load]>,
     pub(super) sample: u64,
     /// The discovered engines.
@@ -34,11 +35,11 @@ pub(super) struct LocalGuests {
 /// How completely the engines have reported since the agent started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum InventoryStage {
-    /// Too little data to show.
+    /// Too few guest engines have reported for the inventory to be shown.
     #[default]
     Starting,
-    /// Some engine is slow. The others are shown, but the replicas keep the last complete
-    /// inventory.
+    /// A guest engine has not reported yet. The guests of the other engines are shown, but this
+    /// incomplete inventory is not replicated to other nodes.
     Partial,
     /// Every engine has reported its guests or an error.
     Complete,

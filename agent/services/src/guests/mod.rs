@@ -45,7 +45,7 @@ pub use remote::NodeGuests;
 /// Subdirectory of the data directory for guest state.
 const STATE_DIR: &str = "guests";
 
-/// Timeout for a stopping node to send its last inventory to its replicas.
+/// Timeout for a stopping node to send its final guest list to the members that store copies of it.
 const SHUTDOWN_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A handle to the guest service. Cheap to clone.
@@ -153,8 +153,8 @@ impl Guests {
         seen
     }
 
-    /// Queries another node again. The next [`fetch`](Self::fetch) waits up to a second for the
-    /// response.
+    /// Queries another node's guests again. The next [`fetch`](Self::fetch) waits up to a second
+    /// for the response.
     pub fn refresh(&self, node: NodeId) {
         if let Some(remote_inventories) = self.remote_inventories() {
             remote_inventories.refresh(node);
@@ -192,7 +192,8 @@ impl Guests {
         self.change_count.subscribe()
     }
 
-    /// Sends the latest inventory to its replicas, and saves the local state to disk.
+    /// Sends the latest guest list to the members that store copies of it, and saves the local
+    /// state to disk.
     pub async fn stop(&self) {
         let replicator = self.shared.borrow().as_ref().map(|(_, replicator)| replicator.clone());
         let keeping = async {
@@ -208,7 +209,8 @@ impl Guests {
         self.shared.borrow().as_ref().map(|(remote_inventories, _)| remote_inventories.clone())
     }
 
-    /// Shares guest data with each cluster that the node is in.
+    /// Runs the tasks that share guest data with other members. Restarts them whenever the node
+    /// joins or leaves a cluster.
     async fn run_cluster_tasks(self, mut sessions: mpsc::Receiver<Session>) {
         let mut memberships = self.node.watch_membership();
         loop {

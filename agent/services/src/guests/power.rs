@@ -23,19 +23,20 @@ use super::local::LocalGuests;
 /// Maximum number of concurrent operations.
 const CONCURRENT_OPERATIONS_MAX: usize = 64;
 
-/// Maximum number of remembered operations. The next constant is their retention, in milliseconds.
+/// Maximum number of operations remembered for deduplication. [`REMEMBERED_MS`] is how long each is
+/// remembered, in milliseconds.
 const REMEMBERED_MAX: usize = 1024;
 const REMEMBERED_MS: u64 = 3_600_000;
 
 /// Cache file with the ids of recent operations.
 const OPERATIONS_FILE: &str = "operations";
 
-/// Extra time allowed for the engine beyond the guest's deadline, so that a kill at the deadline is
-/// still reported.
+/// Extra time to wait for the engine's response after the action's deadline. The engine can kill
+/// the guest at the deadline, and needs time to report that.
 const DEADLINE_GRACE: Duration = Duration::from_secs(10);
 
-/// Time for an engine's listing to reflect an action. The next constant is the wait for a stale
-/// listing before an action is skipped.
+/// Maximum time to wait for an engine's guest list to reflect an action. [`LISTING_LAG`] is how
+/// long to wait for a possibly outdated list to update before an action is skipped as unnecessary.
 const LISTING_UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTING_LAG: Duration = Duration::from_millis(1200);
 
@@ -48,7 +49,7 @@ pub struct PowerRequest {
     pub guest: GuestKey,
     /// The action to perform.
     pub action: Action,
-    /// Timeout for the guest.
+    /// Time that the guest is given to complete the action.
     pub timeout: Option<Duration>,
     /// The idempotency key of the operation.
     pub operation: String,
@@ -241,7 +242,8 @@ impl Power {
             let now = own.inventory.guest(&request.guest).filter(|_| is_current(own, guest));
             action.need(engine, now.map_or(State::Unknown, |now| now.state))
         };
-        // The guest may have been stopped a moment ago, and the listing may not show it yet.
+        // Wait briefly before deciding that no action is needed: the engine's guest list lags
+        // behind recent state changes.
         let own = self
             .wait_until(Instant::now() + LISTING_LAG, |own| need(own) == PowerRequirement::Engine)
             .await;
@@ -328,8 +330,8 @@ impl Power {
         Ok((true, action.outcome(taken, before, now)))
     }
 
-    /// Sends an order to the engine, with the agent's own privileges or, if denied, through the
-    /// helper.
+    /// Sends a power command to the guest's engine. If the agent is denied access, sends it through
+    /// the privileged helper.
     async fn send_order(
         &self,
         own: &LocalGuests,

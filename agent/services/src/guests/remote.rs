@@ -30,24 +30,25 @@ use super::rpc::LONG_POLL_TIMEOUT;
 /// Typical time between a node falling silent and being declared offline.
 const DETECTION_DELAY: Duration = Duration::from_secs(2);
 
-/// Time for which a node is watched after the last query. The next constant is how long its
-/// inventory is cached after that.
+/// Time for which a node is watched after the last query. [`CACHE_TTL`] is how long its inventory
+/// stays cached after that.
 const LEASE: Duration = Duration::from_secs(60);
 const CACHE_TTL: Duration = Duration::from_secs(600);
 
 /// Interval between checks for expired leases.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time that a caller waits for nodes that were not being watched.
+/// Maximum time that a caller waits for the first response of a node that was not being watched
+/// yet.
 const FIRST_RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
-/// Maximum number of concurrent first requests. The next constant is how long one request may hold
-/// its permit.
+/// Maximum number of nodes that are polled for the first time concurrently. [`PERMIT_HOLD_MAX`]
+/// limits how long one such poll holds its semaphore permit.
 const CONCURRENT_FIRST_POLLS_MAX: usize = 16;
 const PERMIT_HOLD_MAX: Duration = Duration::from_millis(100);
 
-/// Timeout for a response, in addition to the long-poll wait. The next constant is the timeout for
-/// an inventory replica.
+/// Timeout for a response, in addition to the long-poll wait. [`REPLICA_TIMEOUT`] is the timeout
+/// for fetching a node's inventory from another node that stores a copy.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(700);
 
@@ -76,7 +77,7 @@ pub(super) struct RemoteInventories {
     replicator: Arc<InventoryReplicator>,
     change_count: watch::Sender<u64>,
     entries: Mutex<BTreeMap<NodeId, RemoteNodeEntry>>,
-    /// Signalled whenever the first attempt for a node finishes.
+    /// Signalled whenever the first attempt to fetch a node's inventory finishes.
     settling: watch::Sender<()>,
     begun: Notify,
     cold: Semaphore,
@@ -84,12 +85,13 @@ pub(super) struct RemoteInventories {
 
 struct RemoteNodeEntry {
     copy: Option<CachedInventory>,
-    /// Whether the node has responded and would report a change immediately.
+    /// Whether a long poll to the node is working, so that the cached inventory is up to date.
     is_live: bool,
     last_query: Instant,
-    /// The deadline until which callers wait for the first attempt; `None` once it has finished.
+    /// The deadline until which callers wait for the first fetch of this node's inventory. `None`
+    /// once that fetch has finished.
     awaited: Option<Instant>,
-    /// The task, and whether it was started for an offline node.
+    /// The polling task, and whether the node was offline when the task was started.
     task: Option<(AbortOnDropHandle<()>, bool)>,
 }
 
@@ -99,7 +101,7 @@ struct CachedInventory {
     digest: u64,
     loads: Arc<[Load]>,
     sample: u64,
-    /// When it was last known to be current, in Unix milliseconds.
+    /// When the inventory was last known to be current, in Unix milliseconds.
     true_ms: u64,
 }
 
@@ -149,8 +151,8 @@ impl RemoteInventories {
         let seen = |node: &NodeId| {
             let entry = entries.get(node)?;
             let copy = entry.copy.clone()?;
-            // Node metadata with the same digest proves that the inventory was still current at
-            // that time.
+            // Gossiped node metadata includes the inventory's digest. If it matches, the cached
+            // inventory was still current when the metadata was published.
             let vital = vitals
                 .get(node)
                 .filter(|it| it.vitals.guests.is_some_and(|it| it.digest == copy.digest));
@@ -192,8 +194,7 @@ impl RemoteInventories {
         }
     }
 
-    /// Queries a watched node again immediately. The next callers wait for its response, as for a
-    /// first one.
+    /// Polls a watched node again immediately. Subsequent callers wait for the new response.
     pub(super) fn refresh(self: &Arc<Self>, node: NodeId) {
         self.update_entry(node, |entry| {
             if matches!(entry.task, Some((_, false))) {
@@ -202,7 +203,8 @@ impl RemoteInventories {
         });
     }
 
-    /// Expires leases, and restarts a node's task when the node goes offline or comes back.
+    /// Stops watching nodes that are no longer queried, and restarts a node's polling task when the
+    /// node goes offline or comes back.
     pub(super) async fn run(self: &Arc<Self>) {
         let mut statuses = self.membership.members.watch_statuses();
         loop {
@@ -265,7 +267,8 @@ impl RemoteInventories {
         self.spawn(node, entry, is_offline(status));
     }
 
-    /// Replaces a node's task, and makes callers wait for its first attempt.
+    /// Replaces a node's polling task, and makes callers wait for the result of the new task's
+    /// first poll.
     fn spawn(self: &Arc<Self>, node: NodeId, entry: &mut RemoteNodeEntry, is_away: bool) {
         let task = tokio::spawn(self.clone().poll_loop(node, is_away));
         entry.task = Some((AbortOnDropHandle::new(task), is_away));
@@ -343,8 +346,8 @@ impl RemoteInventories {
         Some(bytes)
     }
 
-    /// Queries a node's inventory replicas, and adopts the newest inventory that the node has
-    /// signed.
+    /// Fetches a node's inventory from the other nodes that store copies of it, and caches the
+    /// newest copy with a valid signature.
     async fn fetch_from_replicas(&self, node: NodeId) -> Option<()> {
         let (question, me) = (GuestRpcRequest::Recall(node), self.membership.me);
         let others = replica_holders(
@@ -411,7 +414,8 @@ impl RemoteInventories {
         });
     }
 
-    /// Notifies open web pages of a change. A node without engines affects none.
+    /// Notifies open web UI pages that an inventory changed. Skipped for a node without guest
+    /// engines, which has nothing to show.
     fn notify_change(&self, inventory: &Inventory) {
         if !inventory.sources.is_empty() {
             self.change_count.send_modify(|count| *count += 1);
@@ -421,8 +425,8 @@ impl RemoteInventories {
     /// Returns when a node was last seen, in Unix milliseconds, or 0 if never.
     fn last_seen_ms(&self, status: Option<&MemberStatus>) -> u64 {
         let now = self.node.now();
-        // Most members are rarely heard from directly, but their neighbours detect a failure within
-        // seconds.
+        // This node rarely receives messages directly from most members. If a member went offline,
+        // estimate its last activity from the time at which the failure was detected.
         let missed = status.filter(|it| it.was_alive && is_offline(Some(it)));
         let missed = missed.map(|it| it.since.saturating_sub(DETECTION_DELAY));
         let heard = status.and_then(|it| it.heard).max(missed);

@@ -27,8 +27,8 @@ use super::local::{InventoryStage, LocalGuests};
 /// Maximum total size of the inventories stored for other nodes, in bytes.
 const STORED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Cache file of the stored inventories. It is written [`SAVE_AFTER`] a change, and at most once
-/// per [`SAVE_INTERVAL`].
+/// Name of the cache file for the stored inventories. The file is written after a change, with a
+/// delay of [`SAVE_AFTER`], and at most once per [`SAVE_INTERVAL`].
 const FILE: &str = "kept";
 const SAVE_AFTER: Duration = Duration::from_secs(5);
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
@@ -36,8 +36,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Timeout for a replica's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time for which changes are coalesced into one round of offers. The next constant is the maximum
-/// interval between rounds.
+/// Delay during which inventory changes are coalesced into one replication round.
+/// [`ROUND_INTERVAL_MAX`] is the maximum interval between rounds.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
@@ -55,9 +55,11 @@ pub(super) struct InventoryReplicator {
 #[derive(Clone, Serialize, Deserialize)]
 struct StoredInventory {
     inventory: SignedInventory,
-    /// When its node last confirmed that it is current, in Unix milliseconds.
+    /// When the node that the inventory describes last confirmed that it is current, in Unix
+    /// milliseconds.
     true_ms: u64,
-    /// An inventory without guests is not saved, so that an idle agent writes nothing.
+    /// Whether the inventory lists any guests. Empty inventories are not saved to disk, so that an
+    /// idle agent writes nothing.
     has_guests: bool,
 }
 
@@ -103,8 +105,8 @@ impl InventoryReplicator {
         true
     }
 
-    /// Returns whether the inventory with this digest is stored, and resets its age if its own node
-    /// asks.
+    /// Returns whether the inventory of `node` with this digest is stored. If so, and the request
+    /// comes from `node` itself, resets the inventory's age.
     pub(super) fn renew(&self, from: NodeId, node: NodeId, digest: u64) -> bool {
         let mut kept = self.lock_stored();
         let Some(kept) = kept.get_mut(&node).filter(|kept| kept.inventory.digest == digest) else {
@@ -122,7 +124,8 @@ impl InventoryReplicator {
         Some((Box::new(inventory), self.node.now().wall_ms.saturating_sub(true_ms)))
     }
 
-    /// Offers, prunes and saves inventories for as long as the node is a member.
+    /// Replicates guest inventories to other nodes, prunes the stored ones and saves them to disk.
+    /// Runs for as long as the node is a member.
     pub(super) async fn run(self: &Arc<Self>) {
         for kept in self.cache.read::<StoredInventory>(FILE).await {
             if kept.inventory.open(self.membership.datacenter).is_some() {
@@ -172,7 +175,8 @@ impl InventoryReplicator {
         let (me, mut own) = (self.membership.me, self.own.clone());
         let wait = first_wait(self.membership.roster().others(me).count(), &mut rand::rng());
         sleep(wait).await;
-        // Every liveness change produces an event.
+        // Watch the event counter to learn when a member goes online or offline: each such change
+        // produces an event.
         let mut events = self.node.events().watch_count();
         let (mut keeping, mut in_flight) = (InventoryPlacement::new(me), JoinSet::new());
         loop {
@@ -210,8 +214,8 @@ impl InventoryReplicator {
         }
     }
 
-    /// Sends one offer. Returns whether the replica now has the inventory, or `None` if it does not
-    /// respond.
+    /// Offers an inventory, or only its digest, to a replica node. Returns whether that node now
+    /// has the inventory, or `None` if it does not respond.
     async fn offer(
         &self,
         Offer { to, holding: HeldInventory { node, digest }, is_whole }: Offer,
@@ -250,7 +254,8 @@ impl InventoryReplicator {
         ))
     }
 
-    /// Drops the inventories of former members, and of online nodes that now have other replicas.
+    /// Drops the stored inventories of former members, and of online nodes for which this node is
+    /// no longer a replica.
     fn prune(&self, alive: &BTreeMap<NodeId, u64>) {
         let (roster, me) = (self.membership.roster(), self.membership.me);
         self.lock_stored().retain(|node, kept| {
@@ -266,8 +271,9 @@ impl InventoryReplicator {
         });
     }
 
-    /// Returns the other online members with their boot numbers. Suspected members count, because a
-    /// suspicion resolves within seconds and should not move replicas.
+    /// Returns the other online members, each with the number of its current agent run. Members
+    /// suspected of failure are included, because a suspicion resolves within seconds and should
+    /// not change where inventories are replicated.
     fn online_members(&self) -> BTreeMap<NodeId, u64> {
         let (standings, roster) = (self.membership.members.statuses(), self.membership.roster());
         let alive =

@@ -21,13 +21,14 @@ struct Sample {
     usage: Usage,
     load: Load,
     network: Network,
-    /// Whether this is the first sample of the process. CPU usage needs two.
+    /// Whether this is the first sample of the process. CPU usage can only be computed from two
+    /// samples.
     is_first: bool,
 }
 
 impl Samples {
-    /// Takes new samples of all guests, or only of those that have just started. Reads files, so it
-    /// may block.
+    /// Takes new samples of all running guests if `of_all` is set, otherwise only of those that
+    /// have just started. Blocks on file reads.
     pub(super) fn resample(mut self, inventory: &Inventory, of_all: bool) -> Self {
         let neighbours = Neighbours::read();
         let sample = |guest: &Guest| {
@@ -81,7 +82,8 @@ impl Sample {
                 Network::default()
             }
             (Kind::Container, _, Some(pid)) => network_of(pid),
-            // A silent VM's ARP entry expires, but the VM keeps its address.
+            // Fall back to the previous addresses: the ARP entry of an idle VM expires although the
+            // VM keeps its address.
             (Kind::Vm, ..) => match neighbours.addresses_of(&guest.macs) {
                 addresses if addresses.is_empty() => {
                     before.map(|before| before.network).unwrap_or_default()

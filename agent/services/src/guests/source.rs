@@ -1,5 +1,5 @@
-//! The task that watches one engine, with the agent's own privileges or, if denied, through the
-//! helper.
+//! The task that watches one guest engine, such as libvirt or Docker. If the agent is denied
+//! access, it watches through the privileged helper.
 
 use std::fs;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use peerage_types::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-/// Backoff after the helper refuses, because each request starts the helper. It ends early if the
-/// helper's files change.
+/// Backoff after the privileged helper refuses a request. It is needed because each request starts
+/// a helper process. The wait ends early if the helper's files change.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(600));
 
-/// Polling interval for the helper's files during the backoff.
+/// Interval at which the privileged helper's files are checked for changes while waiting to retry.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Forwards an engine's reports until the future is dropped.

@@ -17,7 +17,8 @@ pub(crate) async fn show(view: View) -> Response {
     checks_page(&view, None).await
 }
 
-/// Verifies the signatures. This is slow, so it runs only on POST and not on every live refresh.
+/// Verifies the signatures of all changes in the history. This is slow, so it runs only on POST and
+/// not on every live refresh.
 pub(crate) async fn verify(view: View) -> Response {
     checks_page(&view, Some(view.call(VerifyHistory {}).await)).await
 }

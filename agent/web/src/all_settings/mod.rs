@@ -18,7 +18,7 @@ use super::view::View;
 const PREVIEW_DOCUMENTS_MAX: usize = 500;
 const FIELDS_CHARS_MAX: usize = 400;
 
-/// Renders the panel that links to these pages.
+/// Renders the panel with links to import, export, roll back and verify the settings.
 pub(super) fn panel(view: &View) -> Markup {
     let words = &view.messages().all_settings;
     html! {
@@ -34,7 +34,7 @@ pub(super) fn panel(view: &View) -> Markup {
     }
 }
 
-/// Renders the common layout of these pages.
+/// Renders the common layout of the import, rollback and verification pages.
 fn page(view: &View, title: &str, error: Option<&ApiError>, panels: &Markup) -> Response {
     let content = html! {
         p.crumb {
@@ -54,7 +54,8 @@ struct Difference {
     after: Fields,
 }
 
-/// Renders the first differences of a write to `count` documents, above its submit button.
+/// Renders the preview of a write to `count` documents: the differences in `first`, followed by the
+/// submit button.
 fn preview(view: &View, first: &[Difference], count: usize, button: &Markup) -> Markup {
     let words = view.messages();
     html! {

@@ -37,7 +37,8 @@ pub(crate) async fn roll_back(view: View, Form(filled): Form<RollbackForm>) -> R
     let going = async {
         let wrong = |error: SinceError| ApiError::new(ErrorCode::BadRequest, error.to_string());
         let at = filled.at.trim().parse::<Since>().map_err(wrong)?;
-        // The preview submits an absolute time, so that the write matches what was shown.
+        // Convert a relative time to an absolute one, which the preview form submits. The rollback
+        // then matches what the preview showed.
         let at = Since::At(at.ms(view.agent.now_ms()));
         let request = RevertSettings {
             at,

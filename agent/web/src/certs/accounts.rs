@@ -39,7 +39,7 @@ pub(super) struct AcmeAccountForm {
     eab_kid: String,
     eab_hmac_key: String,
     ca: String,
-    /// The directory whose terms were shown and agreed to.
+    /// The ACME directory of the CA whose terms of service the user was shown and agreed to.
     agreed: Option<String>,
 }
 
@@ -163,8 +163,8 @@ fn panel(view: &View, account: &AcmeAccount) -> Markup {
     }
 }
 
-/// Renders the form for a new account. `terms` is the error message that contains the URL of the
-/// terms.
+/// Renders the form for a new ACME account. If the CA requires agreement to its terms of service,
+/// `terms` is the API error message that contains their URL.
 fn form(view: &View, typed: &AcmeAccountForm, terms: Option<&str>) -> Markup {
     let words = &view.messages().certs;
     html! {

@@ -75,8 +75,8 @@ pub(super) async fn download(view: View) -> Response {
     }
 }
 
-/// Renders the action that the CA needs from an administrator, if any, for the health list or a
-/// notice.
+/// Renders a prompt to start or finish a rotation of the CA's root, if one is needed. Shown in the
+/// health list and on the CA page.
 pub(super) fn pending_task(view: &View, ca: &Ca) -> Option<Markup> {
     let (words, is_rotating) = (&view.messages().certs, ca.awaits_finish());
     let state = match ca.known_to.as_slice() {

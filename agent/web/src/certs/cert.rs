@@ -20,7 +20,8 @@ use super::{CERTS, CertConfirmation, TOPIC, breadcrumbs, edit, item_path, modify
 use crate::page::{error_notice, field, with_error_status};
 use crate::view::View;
 
-/// Maximum number of nodes listed. Those that lack the certificate come first.
+/// Maximum number of nodes listed on a certificate's page. Nodes that lack the certificate are
+/// listed first.
 const NODES_MAX: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -36,7 +37,7 @@ pub(super) enum CertAction {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CertParams {
-    /// The node whose instance is selected. Empty selects all.
+    /// For a per-node certificate, the node whose copy is selected. Empty selects all nodes.
     on: String,
     reason: RevocationReason,
 }

@@ -13,11 +13,13 @@ use crate::page::field;
 use crate::section::{FormSchema, format_field, localized_help};
 use crate::view::View;
 
-/// Fields that are always visible, in addition to required and set ones. The rest are collapsed.
+/// Form fields that are always visible. Fields that are required or have a value are visible too;
+/// all others are in a collapsed section.
 const COMMON_FIELDS: [&str; 8] =
     ["names", "shape", "nodes", "folder", "reload", "web", "listen", "data"];
 
-/// The query of a form page: the name to edit, or the type to add.
+/// The query parameters of the certificate or plugin form: the name of the item to edit, or the
+/// type of the item to add.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CertEditQuery {
@@ -57,7 +59,8 @@ impl Draft {
         (Self { root, name: text("name"), kind: text(TYPE), is_new, rows }, text("button"))
     }
 
-    /// Returns a placeholder path in the section, to look up its schema before there is a name.
+    /// Returns a placeholder document path in the draft's settings section. Used to look up the
+    /// schema, since a new document has no name yet.
     fn path(&self) -> String {
         format!("{}draft", self.root)
     }
@@ -116,7 +119,7 @@ impl Draft {
         html! {
             @if self.is_new {
                 nav.sub aria-label=(words.kind) {
-                    // Manual certificates can only be imported.
+                    // Do not offer the `manual` type: such certificates can only be imported.
                     @for one in section.types.iter().filter(|one| one.name != "manual") {
                         a href={ (action) "?type=" (one.name) } title=(localized_help(one.help, view.language))
                             aria-current=[(one.name == self.kind).then_some("page")] { (one.name) }

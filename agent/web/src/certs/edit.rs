@@ -1,4 +1,5 @@
-//! The page that adds or changes a certificate, in three steps: form, plan, write.
+//! The page that adds or changes a certificate. The user fills in a form, reviews the planned
+//! orders, then saves.
 
 use axum::extract::{Form, Query};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -59,7 +60,8 @@ async fn form(view: &View, draft: &Draft, error: Option<&ApiError>) -> Response 
         (view.visible_items(ListAccounts {}).await, view.visible_items(ListPlugins {}).await);
     let has_ca = view.call(GetCa {}).await.is_ok();
     let lacking = match draft.kind.as_str() {
-        // A user with privileges on single certificates can see neither the accounts nor the CA.
+        // Suggest no missing prerequisite to a user with privileges on single certificates only,
+        // who can see neither the ACME accounts nor the CA.
         _ if view.denial_reason(modify_privilege("")).is_some() => None,
         "acme" if accounts.is_empty() => Some((ACCOUNTS, words.add_account)),
         "acme" if plugins.is_empty() => Some((PLUGINS, words.add_plugin)),

@@ -1,4 +1,5 @@
-//! The certificate list: those that need attention, then all by expiry.
+//! The certificate list page. Shows the certificates that need attention, then all certificates
+//! sorted by expiry.
 
 use axum::extract::Query;
 use axum::response::Response;
@@ -32,7 +33,7 @@ const NAMES_CHARS_MAX: usize = 80;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct CertListQuery {
-    /// The filter.
+    /// The filter expression from the search box.
     q: String,
     /// The zero-based page number.
     page: usize,

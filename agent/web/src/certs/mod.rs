@@ -52,8 +52,8 @@ pub(super) fn routes() -> Router<Agent> {
         .route(ca::ROOTS, get(ca::download))
 }
 
-/// Returns the privilege to modify a certificate. The empty name also covers accounts, plugins and
-/// the CA.
+/// Returns the privilege needed to modify the certificate `name`. An empty name stands for all
+/// certificates, ACME accounts and plugins, and the CA.
 fn modify_privilege(name: &str) -> Right<'_> {
     Verb::modify(Area::Cert).on(Resource::Cert(name))
 }

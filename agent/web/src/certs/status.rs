@@ -33,7 +33,8 @@ pub(super) fn relative_time(view: &View, at_ms: Option<u64>) -> Markup {
     at_ms.map(|at_ms| view.time(&Since::At(at_ms).to_string())).unwrap_or_default()
 }
 
-/// Renders a reason from the API or the CA, marked as English.
+/// Renders an error message from the API or the CA as a paragraph. It is marked `lang="en"` because
+/// such messages are not translated.
 pub(super) fn reason_paragraph(why: Option<&str>) -> Markup {
     html! { @if let Some(why) = why { p.break lang="en" { (with_inline_code(&to_sentence(why))) } } }
 }
@@ -43,7 +44,8 @@ pub(super) fn string_field<'c>(cert: &'c Cert, field: &str) -> Option<&'c str> {
     cert.fields.get(field)?.as_str()
 }
 
-/// Returns a certificate's names, with placeholders unexpanded.
+/// Returns a certificate's domain names and addresses as a comma-separated list. Placeholders such
+/// as `{node}` are not expanded.
 pub(super) fn names(cert: &Cert) -> String {
     let names = cert.fields.get("names").and_then(|names| names.as_array()).into_iter().flatten();
     Vec::from_iter(names.filter_map(|name| name.as_str())).join(", ")
@@ -98,7 +100,8 @@ fn step_name(view: &View, step: Step) -> &'static str {
     }
 }
 
-/// Renders the pre-flight results, one row per finding.
+/// Renders the results of the checks that nodes run on the ACME challenges before the CA validates
+/// them, one row per result.
 pub(super) fn findings_panel(view: &View, findings: &[Finding]) -> Markup {
     let words = &view.messages().certs;
     html! {

@@ -83,7 +83,7 @@ pub(crate) fn search_results(view: &View, guests: &[Guest]) -> Markup {
     html! { section.panel { header { h2 { (view.messages().guests.guests) } } (table(view, guests.iter(), false)) } }
 }
 
-/// Renders a table of guests. With `picks`, each row has a checkbox.
+/// Renders a table of guests. If `selectable` is set, each row has a checkbox.
 pub(super) fn table<'g>(
     view: &View,
     guests: impl Iterator<Item = &'g Guest>,

@@ -111,7 +111,8 @@ fn page(view: &View, detail: &GuestDetail, error: Option<&ApiError>) -> Response
     )
 }
 
-/// Renders buttons for the actions that are possible now. A forced stop leads to a preview.
+/// Renders buttons for the power actions that the guest's state allows. The button for a forced
+/// stop opens a confirmation page first.
 fn buttons(view: &View, guest: &Guest) -> Markup {
     let fits = |action: &Action| action.need(guest.engine, guest.state) == PowerRequirement::Engine;
     html! {

@@ -22,7 +22,7 @@ const PAGE_SIZE: usize = 100;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct GuestListQuery {
-    /// The filter.
+    /// The filter expression from the search box.
     q: String,
     /// The offset of this page among the matching guests.
     from: usize,

@@ -63,8 +63,8 @@ fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainReport>) ->
     }
 }
 
-/// Renders the plan. If the node is unreachable and there is none, only the maintenance mark can be
-/// set or cleared.
+/// Renders the plan for draining or resuming a node. If the node is unreachable there is no plan,
+/// and the form can only set or clear the maintenance flag.
 fn page(view: &View, node: &str, drains: bool, plan: &ApiResult<DrainReport>) -> Response {
     let member = match view.member(node) {
         Ok(member) => member,

@@ -22,7 +22,8 @@ use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/power";
 
-/// Maximum number of guests per bulk action. `CONCURRENCY` limits the concurrency.
+/// Maximum number of guests per bulk action. [`CONCURRENCY`] is the number of them that are handled
+/// at the same time.
 const GUESTS_MAX: usize = 500;
 const CONCURRENCY: usize = 8;
 
@@ -40,8 +41,8 @@ pub(super) async fn act(view: View, Form(fields): Form<Vec<(String, String)>>) -
     let filter = value("q").unwrap_or_default();
     let ticked: BTreeSet<&str> =
         fields.iter().filter(|field| field.0 == "guest").map(|field| &*field.1).collect();
-    // The preview lists each guest explicitly, so a guest that starts to match the filter later is
-    // not affected.
+    // A form with an operation ID comes from the preview, which lists each guest explicitly. The
+    // filter is then ignored, so a guest that has started to match it since is not affected.
     let operation = value("operation");
     let target =
         Target::of_guests(filter).ok().filter(|_| value("all").is_some() && operation.is_none());
@@ -175,7 +176,7 @@ pub(super) async fn run_action(
     let asked: Vec<_> = guests.iter().enumerate().map(ask).collect();
     let (sender, mut ended) = mpsc::channel(guests.len().max(1));
     let report = move |outcome| {
-        // The page may have been sent already.
+        // Sending fails if the page stopped waiting for outcomes, which is harmless.
         let _ = sender.try_send(outcome);
         async {}
     };

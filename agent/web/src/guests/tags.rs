@@ -33,8 +33,8 @@ impl TagsForm {
     }
 }
 
-/// Renders the form, which posts below `path`. A user who may not change the tags sees them
-/// read-only.
+/// Renders the tags form, which posts to `{path}/tags`. A user who is not allowed to change the
+/// tags sees them read-only.
 pub(super) fn form(view: &View, path: &str, of: Resource<'_>, tags: &[String]) -> Markup {
     let (words, text) = (&view.messages().guests, tags.join(" "));
     if view.denial_reason(Verb::modify(Area::Node).on(of)).is_some() {

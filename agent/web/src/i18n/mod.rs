@@ -93,7 +93,7 @@ impl Language {
                 Self::ALL.into_iter().find(|l| l.tag().split('-').next() == Some(&main))?;
             Some((weight.trim().strip_prefix("q=")?.parse::<f32>().ok()?, language))
         });
-        // On equal weights, the first one wins.
+        // Pick the language with the highest weight. On a tie, the one listed first wins.
         let best = wanted.reduce(|best, next| if next.0 > best.0 { next } else { best });
         best.map(|(_, language)| language).unwrap_or_default()
     }

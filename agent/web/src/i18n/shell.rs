@@ -28,7 +28,8 @@ texts! {
         live: "live", "即時";
         old: " old", "前";
         reload: "Reload", "重新載入";
-        /// Followed by the age of the page, then `lost_rest`.
+        /// First part of the banner shown when the node stops responding. The page's age and
+        /// `lost_rest` are appended to it.
         lost(&str):
             |node| format!("{node} is not responding. This page is from "),
             |node| format!("{node} 沒有回應。您看到的是 ");

@@ -74,7 +74,7 @@ async fn add(view: &View, what: &str, filled: &SubmittedFields) -> ApiResult<()>
         "grant" => {
             let to = filled.non_empty("to").unwrap_or_default();
             let request = AddGrant {
-                // A name without a prefix is a user.
+                // A grantee without a prefix such as `group:` is taken to be a user name.
                 to: if to.contains(':') { to } else { format!("user:{to}") },
                 role: filled.text("role").to_owned(),
                 path: normalize_path(filled.text("path")),
@@ -100,8 +100,8 @@ async fn add(view: &View, what: &str, filled: &SubmittedFields) -> ApiResult<()>
     }
 }
 
-/// Runs an action of a user's page. `id` names a group or a session. Returns `None` for other
-/// forms.
+/// Runs an action submitted from a user's page. `id` names a group or a session. Returns `None` if
+/// the action is not specific to that page.
 async fn change_user(
     view: &View,
     what: &str,
@@ -141,7 +141,8 @@ async fn change_user(
     Some(view.call(SetUser { user, ..update }).await.map(drop))
 }
 
-/// Runs an action of a group's page. `id` names a user or a group. Returns `None` for other forms.
+/// Runs an action submitted from a group's page. `id` names a user or a group. Returns `None` if
+/// the action is not specific to that page.
 async fn change_group(
     view: &View,
     what: &str,

@@ -10,7 +10,7 @@ use tokio::task::yield_now;
 
 use crate::view::View;
 
-/// The element IDs of the lists.
+/// The HTML element IDs of the `<datalist>` suggestion lists.
 pub(super) const USERS: &str = "users";
 pub(super) const RIGHTS: &str = "rights";
 pub(super) const GRANTEES: &str = "grantees";

@@ -16,12 +16,13 @@ pub(super) struct AccessConfirmation {
     pub(super) explanation: Markup,
     /// The label of the confirm button.
     pub(super) button: String,
-    /// The label of the trial button, if the action supports a trial.
+    /// The label of the button that applies the action temporarily, as a trial. `None` if the
+    /// action does not support that.
     pub(super) trial: Option<&'static str>,
 }
 
-/// Renders the confirmation of the action `what` on the item `id`. `error` is why an earlier
-/// attempt failed.
+/// Renders the page that asks the user to confirm an action on the item `id`. `error` is why an
+/// earlier attempt failed.
 pub(super) fn page(
     view: &View,
     (what, id): (&str, &str),

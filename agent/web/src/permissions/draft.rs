@@ -112,12 +112,14 @@ impl<'a> FormRenderer<'a> {
         Self { what, place, refused: refused.filter(|refused| refused.what == what) }
     }
 
-    /// Returns the submitted value of a field, or `now` if the form is fresh.
+    /// Returns the value to show in a field: the submitted one if the form was rejected, otherwise
+    /// `initial`.
     pub(super) fn text(&self, name: &str, now: &'a str) -> &'a str {
         self.refused.map_or(now, |refused| refused.filled.text(name))
     }
 
-    /// Returns whether the option `value` was selected, or `now` if the form is fresh.
+    /// Returns whether the option `value` was selected in the rejected submission. Returns
+    /// `initial` if the form has not been submitted.
     pub(super) fn is_selected(&self, name: &str, value: &str, now: bool) -> bool {
         self.refused.map_or(now, |refused| refused.filled.all(name).any(|one| one == value))
     }
@@ -217,8 +219,9 @@ impl<'a> FormRenderer<'a> {
     }
 }
 
-/// Renders the error of a rejected submission if no form on the page has shown it: the form was a
-/// bare button, or the user may no longer use it. Call this after rendering the forms.
+/// Renders the error of a rejected submission unless a form on the page has already shown it. No
+/// form does if the action was a single button, or if the user is no longer allowed to use the
+/// form. Call this after rendering the forms.
 pub(super) fn unshown_error(refused: Option<&RejectedForm>) -> Markup {
     let unshown = refused.filter(|refused| !refused.is_shown.load(Ordering::Relaxed));
     html! { @if let Some(refused) = unshown { (error_notice(&refused.error)) } }

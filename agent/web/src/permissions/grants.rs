@@ -117,11 +117,12 @@ async fn add_form(view: &View, place: &PermissionsPage, refused: Option<&Rejecte
     let until = TextInput { help: words.until_help, ..TextInput::default() };
     let fields = html! {
         @match place {
-            // Use the id: the name may change while the page is open.
+            // Identify the grantee by ID, because the name can change while the page is open.
             PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(place.to_form_value()); }
             _ => (draft.text_input("to", words.to, &TextInput { is_required: true, ..whom })),
         }
-        // A user who may only grant on some paths cannot list roles and types the name instead.
+        // A user who is allowed to grant only on some paths cannot list the roles, so show a text
+        // input instead of a list.
         @if roles.is_empty() {
             (draft.text_input("role", words.role, &TextInput { example: "Auditor", is_required: true, ..TextInput::default() }))
         } @else { (field(&draft.id("role"), words.role, "", &role)) }
@@ -168,7 +169,8 @@ pub(super) fn confirm_removal(view: &View, grant: &Grant) -> AccessConfirmation 
         p.soft { (if grant.forbid { words.grants_hold } else { words.others_hold }) }
     };
     let (title, button) = (words.end_title.to_owned(), words.end_grant.to_owned());
-    // Removing a default grant cannot be done as a trial.
+    // Offer a temporary (trial) removal only for explicit grants. The API does not support it for
+    // built-in default grants.
     let trial = (!grant.id.starts_with("default:")).then_some(words.end_trial);
     AccessConfirmation { title, explanation: means, button, trial }
 }

@@ -56,7 +56,8 @@ async fn show_one(view: &View, place: &PermissionsPage) -> Response {
     page_at(view, place, None).await
 }
 
-/// Handles the form named by `what`.
+/// Handles a form submitted from one of the Permissions pages. The last segment of the URL path
+/// names the action.
 pub(super) async fn change(
     view: View,
     Path(what): Path<String>,
@@ -71,7 +72,8 @@ pub(super) async fn change(
         what => actions::run_action(&view, what, &place, &filled).await,
     };
     match done {
-        // The removed item's page no longer exists.
+        // Return to the overview after a removal, because the page of the removed item no longer
+        // exists.
         Ok(()) if what.starts_with("remove-") => {
             Redirect::to(Tab::Permissions.path()).into_response()
         }
@@ -108,7 +110,7 @@ async fn confirmation_page(
 ) -> Response {
     match build_confirmation(view, what, id).await {
         Some(confirmation) => confirm::page(view, (what, id), place, &confirmation, error),
-        // Another user has already removed it.
+        // The item was not found, for example because another user has already removed it.
         None => {
             let gone = ApiError::new(ErrorCode::NotFound, "there is no such thing any more");
             view.error_page(error.unwrap_or(&gone))

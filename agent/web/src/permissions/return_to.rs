@@ -62,7 +62,7 @@ impl PermissionsPage {
         html! { input type="hidden" name="from" value=(self.to_form_value()); }
     }
 
-    /// Renders a button that applies the action `what` to the object `id`.
+    /// Renders a button that applies the named action to the object `id`.
     pub(super) fn action_button(&self, what: &str, id: &str, name: &str) -> Markup {
         html! {
             form method="post" action={ "/permissions/" (what) } {

@@ -16,7 +16,8 @@ fn may_modify(view: &View) -> bool {
     view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none()
 }
 
-/// Renders the description of a role. Those of built-in roles are in English.
+/// Renders the description of a role. Descriptions of built-in roles are marked as English because
+/// they are not translated.
 fn comment(role: &Role) -> Markup {
     html! {
         @if let Some(comment) = &role.comment {

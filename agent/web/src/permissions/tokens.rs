@@ -19,7 +19,8 @@ pub(crate) fn own_panel(view: &View, tokens: &[Token], user: &str) -> Markup {
     panel(view, &PermissionsPage::Own, tokens, Some(user), None)
 }
 
-/// Returns the checkbox of a password form that revokes these tokens, if there are any.
+/// Renders the checkbox with which a password change also revokes the user's API tokens. Empty if
+/// `tokens` is empty.
 pub(crate) fn revoke_checkbox(view: &View, tokens: &[Token], is_on: bool) -> Markup {
     let words = &view.messages().account;
     let names = Vec::from_iter(tokens.iter().map(|token| token.name.as_str())).join(", ");
@@ -113,8 +114,9 @@ fn fields(
     }
 }
 
-/// Returns whether the form must ask for the caller's password, because it may create a token for
-/// the caller. Local Unix users have no password here and are not asked.
+/// Returns whether the token form must ask for the caller's password, which is the case if the
+/// token could be for the caller's own account. Local Unix users have no password here and are not
+/// asked.
 fn needs_password(view: &View, user: Option<&str>) -> bool {
     let own = view.asking.who.as_ref().ok().and_then(|caller| caller.user());
     own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))

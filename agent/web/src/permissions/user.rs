@@ -96,8 +96,8 @@ fn memberships(
                 table.cards {
                     tbody {
                         @for name in &user.groups {
-                            // A group that was removed on another node may still be in effect, but
-                            // has no page.
+                            // The user can still be in a group that was removed on another node.
+                            // Such a group has no page, so it gets no link.
                             @let group = groups.iter().find(|group| group.name == *name);
                             @let id = group.map_or(name, |group| &group.id);
                             tr data-key=(id) {

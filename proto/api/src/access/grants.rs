@@ -25,9 +25,10 @@ impl Operation for ListGrants {
 /// A role granted or denied to a principal on a path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Grant {
-    /// The full id; `default:RANK` for a default grant.
+    /// The full id. For a default grant: `default:root`, `default:group` or `default:others`.
     pub id: String,
-    /// `user:NAME`, `group:NAME`, `token:NAME`, `local:RANK` or `local:RANK@NODE`.
+    /// Who the role is granted to: `user:NAME`, `group:NAME`, `token:NAME`, or
+    /// `local:root|group|others` with an optional `@NODE`.
     pub to: String,
     /// The name of the role.
     pub role: String,
@@ -42,7 +43,7 @@ pub struct Grant {
     /// Whether the grant has expired.
     #[serde(default)]
     pub expired: bool,
-    /// Until when the grant is suspended by a trial removal, as RFC 3339.
+    /// If the grant was removed for a trial period, when it takes effect again, as RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rests_until: Option<String>,
     /// The reason for the grant.

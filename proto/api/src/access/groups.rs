@@ -53,7 +53,7 @@ pub struct AddGroup {
     pub name: String,
     /// An optional comment.
     pub comment: Option<String>,
-    /// The parent groups to add it to.
+    /// The parent groups to add the new group to.
     pub groups: Vec<String>,
 }
 
@@ -78,9 +78,9 @@ pub struct SetGroup {
     pub name: Option<String>,
     /// The new comment; an empty string removes it.
     pub comment: Option<String>,
-    /// The parent groups to add it to.
+    /// The parent groups to add this group to.
     pub join: Vec<String>,
-    /// The parent groups to remove it from.
+    /// The parent groups to remove this group from.
     pub quit: Vec<String>,
 }
 
@@ -151,8 +151,8 @@ impl Item for Role {
     }
 }
 
-/// Example privileges for the OpenAPI schema. A list literal in the attribute would need a
-/// non-default feature of syn.
+/// Example privileges for the OpenAPI schema. This is a constant because a list literal in the
+/// `schemars` attribute would need a non-default feature of syn.
 const EXAMPLE_RIGHTS: [&str; 1] = ["settings.modify"];
 
 /// Adds a role.

@@ -30,10 +30,10 @@ use serde::{Deserialize, Serialize};
 /// A removed user, group or role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Gone {
-    /// Its name.
+    /// The name of the removed user, group or role.
     pub name: String,
-    /// Its full id.
+    /// The full id of the removed user, group or role.
     pub id: String,
-    /// The number of grants and tokens removed with it.
+    /// The number of grants and tokens that were revoked as a result.
     pub ended: u32,
 }

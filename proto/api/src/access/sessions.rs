@@ -46,7 +46,7 @@ pub struct CallerInfo {
 pub struct HeldPrivilege {
     /// The privilege, such as `settings.modify`.
     pub right: String,
-    /// Whether it applies to all paths rather than only some.
+    /// Whether the privilege applies to all paths rather than only some.
     pub everywhere: bool,
     /// What grants the privilege.
     pub reason: String,
@@ -80,15 +80,15 @@ pub struct LinkMade {
     pub expires: String,
 }
 
-/// Omits the secret.
+/// Omits the URLs, which contain the sign-in secret.
 impl std::fmt::Debug for LinkMade {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "LinkMade(.., {})", self.expires)
     }
 }
 
-/// Lists the sessions of the caller or of a user that the nodes have seen since their agents
-/// started. Nodes that do not respond within two seconds are omitted.
+/// Lists the sessions of the caller or of another user. Each node reports the sessions used on it
+/// since its agent started. Nodes that do not respond within two seconds are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListSessions {

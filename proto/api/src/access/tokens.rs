@@ -35,7 +35,7 @@ pub struct Token {
     pub scopes: Vec<String>,
     /// When the token was created, as RFC 3339.
     pub created: String,
-    /// When it expires, as RFC 3339; `None` for never.
+    /// When the token expires, as RFC 3339; `None` for never.
     pub expires: Option<String>,
     /// When the token was last used, accurate to the hour, as RFC 3339.
     pub used: Option<String>,

@@ -54,7 +54,7 @@ pub struct TotpStatus {
     pub in_force: bool,
     /// A new key for the authenticator app, not yet active.
     pub key: Option<String>,
-    /// The same key as an `otpauth://...` URL, for a QR code.
+    /// The new key as an `otpauth://...` URL, for a QR code.
     pub url: Option<String>,
     /// Single-use recovery codes that replace a TOTP code. They are returned only once.
     pub recovery: Vec<String>,

@@ -199,7 +199,8 @@ pub struct PasswordChanged {
     pub revoked_tokens: Vec<Token>,
 }
 
-/// [`ChangePassword`] that keeps the tokens.
+/// Changes a user's password and ends all their sessions. Unlike [`ChangePassword`], it cannot
+/// revoke their tokens.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetPassword {

@@ -195,7 +195,7 @@ pub struct AcmeAccount {
     pub agreed_ms: Option<u64>,
     /// The key id for external account binding.
     pub eab_kid: Option<String>,
-    /// The certificates that use it.
+    /// The certificates that use this account.
     pub certs: Vec<String>,
 }
 

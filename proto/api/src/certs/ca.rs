@@ -73,7 +73,7 @@ impl Operation for RotateCa {
 pub struct Ca {
     /// The root certificate, followed by the new root during a rotation.
     pub roots: Vec<CaRoot>,
-    /// These roots in PEM: the file that clients trust.
+    /// The root certificates in PEM, as one file for clients to trust.
     pub pem: String,
     /// The domains and networks that the CA may sign for; empty if unconstrained.
     pub permitted: Vec<String>,

@@ -31,6 +31,6 @@ pub const CA_TIMEOUT: Duration = Duration::from_secs(180);
 /// An account, a plugin or a certificate that was removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Dropped {
-    /// Its name.
+    /// The name of the removed account, plugin or certificate.
     pub name: String,
 }

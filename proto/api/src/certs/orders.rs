@@ -10,8 +10,8 @@ use super::{CA_TIMEOUT, Cert, Dropped, Plan};
 use crate::settings::Fields;
 use crate::{JsonResponse, Listed, Method, Operation};
 
-/// Lists the certificates, soonest expiry first. Each includes only its instance in the worst
-/// state.
+/// Lists the certificates, soonest expiry first. For a per-node certificate, only the node in the
+/// worst state is included.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListCerts {}
@@ -27,7 +27,7 @@ impl Operation for ListCerts {
     }
 }
 
-/// Shows a certificate with all its instances.
+/// Shows a certificate, with its status for each node that has its own instance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct GetCert {
@@ -93,8 +93,8 @@ impl Operation for PlanCert {
     }
 }
 
-/// Makes the nodes retry a certificate's pending steps now, or renew it. Returns without waiting
-/// for them.
+/// Makes the nodes retry a certificate's pending steps now, or renew the certificate. Returns
+/// without waiting for the result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct OrderCert {
@@ -102,7 +102,7 @@ pub struct OrderCert {
     pub name: String,
     /// Whether to renew even though the current certificate is valid.
     pub renew: bool,
-    /// Limits the request to this node's instance; all nodes if omitted.
+    /// Limits the request to the named node's certificate; all nodes if omitted.
     pub on: Option<String>,
 }
 
@@ -126,7 +126,7 @@ pub struct RevokeCert {
     pub name: String,
     /// The revocation reason.
     pub reason: RevocationReason,
-    /// Limits the request to this node's instance; all nodes if omitted.
+    /// Limits the request to the named node's certificate; all nodes if omitted.
     pub on: Option<String>,
 }
 
@@ -145,8 +145,9 @@ impl Operation for RevokeCert {
     }
 }
 
-/// Imports a certificate with its key, without placing an order. A new entry applies to this node
-/// unless it is shared, and has the type `manual` unless it names an account.
+/// Imports a certificate with its key, without placing an order. If no certificate has this name
+/// yet, one is added. It applies only to this node unless it is shared, and has the type `manual`
+/// unless it names an ACME account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImportCert {

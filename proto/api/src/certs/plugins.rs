@@ -32,7 +32,7 @@ impl Operation for ListPlugins {
 pub struct SetPlugin {
     /// The name of the plugin.
     pub name: String,
-    /// Fields of the section `acme/plugins`.
+    /// The fields to set, as defined by the settings section `acme/plugins`.
     pub fields: Fields,
     /// The fields to remove.
     pub unset: Vec<String>,
@@ -103,7 +103,7 @@ pub struct AcmePlugin {
     pub challenge: String,
     /// The plugin's fields, excluding secrets.
     pub fields: Fields,
-    /// The certificates that use it.
+    /// The certificates that use the plugin.
     pub certs: Vec<String>,
 }
 
@@ -118,6 +118,6 @@ impl Item for AcmePlugin {
 pub struct PluginTest {
     /// Whether all checks succeeded.
     pub passed: bool,
-    /// The result from each node.
+    /// The result of the challenge check on each node.
     pub findings: Vec<Finding>,
 }

@@ -7,21 +7,22 @@ use peerage_types::id::NodeId;
 use super::{Cert, CertInstance, CertState, Deployment, Step};
 use crate::settings::Fields;
 
-/// Elapsed share of its lifetime, in thousandths, from which a certificate counts as expiring soon.
+/// A certificate counts as expiring soon once this share of its lifetime has passed, in
+/// thousandths.
 const EXPIRES_SOON_PERMILLE: u64 = 750;
 
-/// Elapsed share of its lifetime, in thousandths, from which a certificate that is still waiting
-/// needs attention.
+/// A certificate that is still not renewed needs attention once this share of its lifetime has
+/// passed, in thousandths.
 const OVERDUE_PERMILLE: u64 = 800;
 
-/// Time without progress after which a certificate counts as waiting, in milliseconds, followed by
-/// the message for that case.
+/// Time without progress after which a certificate order is reported as stalled, in milliseconds.
 const STALL_TIMEOUT_MS: u64 = 15 * 60 * 1000;
 const STALLED_MESSAGE: &str =
     "its order makes no progress: see `peerage status` and the version of its nodes";
 
 impl Cert {
-    /// Builds the status of the certificate `name`, whose document has these fields.
+    /// Builds the status of the certificate `name`. `fields` are the fields of its settings
+    /// document.
     pub fn of(fleet: &Fleet, holds: &OrderBlockers, name: &str, fields: Fields) -> Self {
         let spec = fleet.catalog.spec(name);
         let slots = spec.iter().flat_map(|spec| Catalog::slots(name, spec, &fleet.roster));
@@ -96,8 +97,8 @@ impl CertInstance {
 }
 
 impl CertState {
-    /// Returns the state of the pending order or renewal, with a reason, or `None` if the current
-    /// certificate needs none.
+    /// Returns the state of the pending order or renewal, with a reason. Returns `None` if the
+    /// current certificate does not need renewal yet.
     pub fn of_order(
         case: &CertCase,
         hold: Option<&OrderBlocker>,
@@ -138,7 +139,8 @@ impl CertState {
     }
 }
 
-/// Describes what a due certificate is waiting for, if the wait may be long.
+/// Returns why a certificate that is due cannot be ordered yet, or `None` if nothing blocks the
+/// order for long.
 fn wait_reason(case: &CertCase, hold: Option<&OrderBlocker>) -> Option<String> {
     let Fleet { away, now_ms, .. } = case.fleet;
     let pause = case.pause().filter(|failure| failure.pause_ms > *now_ms);

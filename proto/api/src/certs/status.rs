@@ -13,9 +13,9 @@ use crate::settings::Fields;
 pub struct Cert {
     /// The certificate's name.
     pub name: String,
-    /// The stored fields, with node ids replaced by names.
+    /// The fields of the certificate's settings document, with node ids replaced by names.
     pub fields: Fields,
-    /// The worst state of its instances.
+    /// The worst state among the certificate's instances.
     pub state: CertState,
     /// The error or the reason for waiting, including the CA's message.
     pub why: Option<String>,
@@ -27,7 +27,7 @@ pub struct Cert {
     pub ends_soon: bool,
     /// The number of nodes that use the certificate.
     pub nodes: usize,
-    /// The number of those nodes that have deployed the current certificate.
+    /// The number of nodes that have deployed the current certificate.
     pub deployed: usize,
     /// The instances, worst state first.
     pub instances: Vec<CertInstance>,
@@ -52,9 +52,9 @@ pub struct CertInstance {
     pub names: Vec<String>,
     /// The current certificate.
     pub leaf: Option<Leaf>,
-    /// The first half of the SHA-256 of its public key, in hex.
+    /// The first half of the SHA-256 of the certificate's public key, in hex.
     pub key_id: Option<String>,
-    /// The last completed step; `None` before the first.
+    /// The last completed step of the order; `None` if no step is complete yet.
     pub step: Option<Step>,
     /// The node that is currently placing the order.
     pub holder: Option<String>,
@@ -64,7 +64,7 @@ pub struct CertInstance {
     pub has_window: bool,
     /// The number of consecutive failed attempts.
     pub failures: u32,
-    /// The results of the latest self-check.
+    /// The results of the latest check of the ACME challenge by the cluster's own nodes.
     pub findings: Vec<Finding>,
     /// The deployment status on each node.
     pub deployments: Vec<Deployment>,
@@ -77,7 +77,7 @@ pub struct Deployment {
     pub node: String,
     /// Whether the node has deployed the current certificate.
     pub done: bool,
-    /// The serial number of the last certificate that it deployed.
+    /// The serial number of the last certificate that the node deployed.
     pub serial: Option<String>,
     /// Why the current certificate is not deployed.
     pub fault: Option<String>,
@@ -91,19 +91,20 @@ pub struct Deployment {
 pub enum CertState {
     /// The certificate has expired, and no order is in progress.
     Expired,
-    /// The latest attempt failed, or none can be made.
+    /// The latest attempt to order the certificate failed, or no attempt is possible.
     Failing,
     /// Issued, but a node failed to deploy it or is offline.
     Undeployed,
     /// Renewal is due, but no node is renewing it.
     Due,
-    /// Waiting for a rate limit or backoff of the CA, or for its node.
+    /// The order is delayed by a rate limit or backoff of the CA, or because the certificate's node
+    /// is offline.
     Waiting,
     /// An order is in progress.
     Ordering,
     /// Issued, and being deployed.
     Deploying,
-    /// All its nodes have deployed it.
+    /// Every node that uses the certificate has deployed it.
     Valid,
     /// The certificate is disabled.
     Disabled,

@@ -15,11 +15,11 @@ use crate::{JsonResponse, Method, Operation, Span, WRITE_TIMEOUT};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PowerGuest {
-    /// Its node.
+    /// The node that runs the guest.
     pub node: String,
-    /// Its engine.
+    /// The engine that runs the guest, such as Docker or libvirt.
     pub engine: Engine,
-    /// Its key.
+    /// The guest's key: the name of a container or the id of a VM.
     pub key: String,
     /// The action to perform.
     pub action: Action,
@@ -58,7 +58,8 @@ pub struct Powered {
     pub guest: String,
     /// The requested action.
     pub action: Action,
-    /// Whether the guest was not already in the target state.
+    /// Whether the action changed the guest's state. False if the guest was already in the target
+    /// state.
     pub changed: bool,
     /// The state of the guest afterwards.
     pub state: State,
@@ -71,11 +72,11 @@ pub struct Powered {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TagGuest {
-    /// Its node.
+    /// The node that runs the guest.
     pub node: String,
-    /// Its engine.
+    /// The engine that runs the guest, such as Docker or libvirt.
     pub engine: Engine,
-    /// Its key.
+    /// The guest's key: the name of a container or the id of a VM.
     pub key: String,
     /// The tags to add.
     #[serde(default)]

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JsonResponse, Method, Operation, Span};
 
-/// Client timeout for draining or resuming all guests of a node. The node continues after it
-/// expires.
+/// Client timeout for draining or resuming all guests of a node. The node finishes the work even if
+/// the client times out.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Puts a node into maintenance and stops its guests one at a time. Requires `guest.power` on each
@@ -32,7 +32,8 @@ pub struct DrainNode {
     /// Whether to return the plan immediately instead of waiting for the result.
     #[serde(default)]
     pub detach: bool,
-    /// Whether to only mark the node, without stopping guests. The node need not be reachable.
+    /// Whether to only mark the node as in maintenance, without stopping guests. The node need not
+    /// be reachable.
     #[serde(default)]
     pub mark_only: bool,
 }
@@ -95,13 +96,13 @@ pub struct DrainReport {
     pub maintenance: Option<Maintenance>,
     /// One step per guest, in execution order.
     pub steps: Vec<DrainStep>,
-    /// Reasons why guests missing from the steps may be running. If there are any, the drain is
-    /// incomplete.
+    /// Why the node's guest list may be incomplete. If there is any reason, guests that are not in
+    /// `steps` could still be running.
     pub unseen: Vec<String>,
 }
 
 impl DrainReport {
-    /// Returns whether no step failed and no guest can have been missed.
+    /// Returns whether no step failed and the node's guest list was complete.
     pub fn is_complete(&self) -> bool {
         self.unseen.is_empty() && self.steps.iter().all(|it| it.outcome != StepOutcome::Failed)
     }
@@ -110,11 +111,11 @@ impl DrainReport {
 /// One guest in a drain or a resume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainStep {
-    /// Its engine.
+    /// The engine that runs the guest.
     pub engine: Engine,
-    /// Its key.
+    /// The guest's key: the name of a container or the id of a VM.
     pub key: String,
-    /// Its name.
+    /// The guest's name.
     pub name: String,
     /// The outcome for this guest.
     pub outcome: StepOutcome,

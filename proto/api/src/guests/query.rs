@@ -41,15 +41,15 @@ impl Operation for ListGuests {
 /// A VM or a container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Guest {
-    /// The name of its node.
+    /// The name of the guest's node.
     pub node: String,
-    /// The id of its node.
+    /// The id of the guest's node.
     pub node_id: String,
-    /// Its name.
+    /// The guest's name.
     pub name: String,
-    /// Its engine.
+    /// The engine that runs the guest, such as Docker or libvirt.
     pub engine: Engine,
-    /// The engine's id for it.
+    /// The id that the engine assigned to the guest.
     pub id: String,
     /// The guest's identifier in paths and permissions: the name of a container or the id of a VM.
     pub key: String,
@@ -65,9 +65,9 @@ pub struct Guest {
     pub cpu_percent: Option<f64>,
     /// Memory usage, in bytes.
     pub memory_bytes: Option<u64>,
-    /// Its IP addresses.
+    /// The guest's IP addresses.
     pub addresses: Vec<String>,
-    /// Its MAC addresses.
+    /// The guest's MAC addresses.
     pub macs: Vec<String>,
     /// The image that the guest was created from.
     pub image: Option<String>,
@@ -75,7 +75,7 @@ pub struct Guest {
     pub managed_by: Option<Manager>,
     /// The tags assigned in peerage and those reported by the engine.
     pub tags: Vec<String>,
-    /// The tags of its node.
+    /// The tags of the guest's node.
     pub node_tags: Vec<String>,
     /// The last known health of the guest's engine.
     pub engine_health: Health,
@@ -138,7 +138,7 @@ impl Subject for Guest {
 /// A guest reference as users type it: `NODE/[ENGINE:]NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuestName {
-    /// Its node.
+    /// The node that runs the guest.
     pub node: String,
     /// The engine, if given.
     pub engine: Option<Engine>,
@@ -164,8 +164,8 @@ impl FromStr for GuestName {
 }
 
 impl GuestName {
-    /// Returns the matching guests among those of its node. Id prefixes are tried only if no name
-    /// or full id matches.
+    /// Returns the entries of `guests` that this reference matches. `guests` must be the guests of
+    /// the referenced node. Id prefixes are tried only if no name or full id matches.
     pub fn find_matches<'g>(&self, guests: &'g [Guest]) -> Vec<&'g Guest> {
         let all = guests.iter().filter(|it| self.engine.is_none_or(|engine| engine == it.engine));
         let named: Vec<_> =
@@ -173,7 +173,8 @@ impl GuestName {
         if !named.is_empty() || self.name.len() < ID_MIN {
             return named;
         }
-        // Skip guests whose id is their name, or the prefix would match a different name.
+        // Some engines use a guest's name as its id. Skip those guests, or `web-db` would match a
+        // guest named `web-db2`.
         all.filter(|guest| guest.id != guest.name && guest.id.starts_with(&self.name)).collect()
     }
 }
@@ -206,35 +207,36 @@ impl Operation for GetTree {
 pub struct Branch {
     /// The name of the node.
     pub name: String,
-    /// Its id.
+    /// The node's id.
     pub id: String,
-    /// Its state.
+    /// The node's state.
     pub state: MemberState,
-    /// Its tags.
+    /// The node's tags.
     pub tags: Vec<String>,
     /// The node's maintenance state, if it is in maintenance.
     pub maintenance: Option<Maintenance>,
-    /// The guest of another node in which this node runs.
+    /// If this node is itself a guest of another node: that guest.
     pub host: Option<Host>,
-    /// Whether the node's guests are known. False if neither the node nor a holder of its inventory
-    /// replica responded.
+    /// Whether the node's guest list is available. False if neither the node nor any node that
+    /// stores a copy of the list responded.
     pub known: bool,
     /// The age of the guest list, in seconds; `None` if it is current.
     pub age_s: Option<f64>,
-    /// Its engines.
+    /// The node's VM and container engines.
     pub engines: Vec<EngineStatus>,
-    /// Its guests, sorted by name.
+    /// The node's guests, sorted by name.
     pub guests: Vec<Guest>,
 }
 
 impl Item for Branch {
-    /// No check is needed: a branch is already filtered guest by guest for its caller.
+    /// Requires no further privilege, because guests that the caller is not allowed to see have
+    /// already been filtered out.
     fn right(&self) -> Option<Right<'_>> {
         None
     }
 }
 
-/// The guest in which a member runs.
+/// The VM or container inside which a cluster member runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Host {
     /// The name of the guest's node.
@@ -245,7 +247,7 @@ pub struct Host {
     pub key: String,
 }
 
-/// An engine of a node.
+/// The status of one VM or container engine on a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct EngineStatus {
     /// The engine.
@@ -264,8 +266,8 @@ pub struct EngineStatus {
 }
 
 impl EngineStatus {
-    /// Returns whether a problem with this engine is worth reporting. An engine that is not running
-    /// and has no known guests is merely installed.
+    /// Returns whether a problem with this engine is worth reporting. It is not if the engine is
+    /// stopped and has no known guests, since it is then probably installed but unused.
     pub fn is_reportable(&self) -> bool {
         self.health != Health::Absent || self.age_s.is_some() || self.running > Some(0)
     }
@@ -284,11 +286,11 @@ impl EngineStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetGuest {
-    /// Its node.
+    /// The node that runs the guest.
     pub node: String,
-    /// Its engine.
+    /// The engine that runs the guest, such as Docker or libvirt.
     pub engine: Engine,
-    /// Its key.
+    /// The guest's key: the name of a container or the id of a VM.
     pub key: String,
 }
 
@@ -311,7 +313,7 @@ pub struct GuestDetail {
     pub guest: Guest,
     /// The resource path on which permissions for the guest are granted.
     pub path: String,
-    /// What is wrong with its engine.
+    /// The problem with the guest's engine, if there is one.
     pub trouble: Option<String>,
     /// A description of each action's effect on the guest, by action name.
     pub effects: BTreeMap<String, String>,
@@ -330,8 +332,8 @@ pub struct Sample {
     pub memory_bytes: Option<u64>,
 }
 
-/// Streams all guests, and then each guest again whenever it changes. Changes of load or age do not
-/// count.
+/// Streams all guests, and then each guest again whenever it changes. A guest is not sent again if
+/// only its load or the age of its data changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct WatchGuests {

@@ -1,22 +1,23 @@
-//! The preconditions for admitting a node, in the order in which the seed checks them.
+//! The preconditions for admitting a node, in the order in which they are checked. The checks are
+//! made by the *seed*: the existing member that the joining node contacts.
 
 use super::refusal::Refusal;
 
 /// A precondition for admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
-    /// A seed responds.
+    /// One of the members listed in the join token responds.
     Seed,
-    /// The joiner knows the secret, is eligible for membership, and has a compatible protocol
-    /// version.
+    /// The joining node knows the invitation's secret, is eligible for membership, and has a
+    /// compatible protocol version.
     Proof,
-    /// The clocks agree.
+    /// The clocks of the joining node and of the member that it contacts agree.
     Clock,
     /// The invitation is valid, and has uses left.
     Invitation,
-    /// The name is free.
+    /// The requested node name is available.
     Name,
-    /// The member can dial the joiner back.
+    /// The contacted member can connect back to the joining node.
     WayBack,
 }
 

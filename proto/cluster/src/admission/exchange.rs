@@ -13,8 +13,8 @@ use serde_bytes::ByteBuf;
 use super::refusal::Refusal;
 use super::verdict::JoinRequest;
 
-/// Batching delay per member. The larger the cluster, the more work is saved by admitting joiners
-/// in one commit.
+/// Time that a joining node waits so that its admission can share a commit with others, per
+/// existing member. The delay grows with the cluster because each commit costs every member work.
 const JOINERS_WAIT_PER_MEMBER: Duration = Duration::from_millis(3);
 const JOINERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -49,10 +49,10 @@ pub enum MemberFrame {
         #[serde(rename = "m")]
         member: String,
     },
-    /// Part of the state.
+    /// A batch of the cluster's replicated changes.
     #[serde(rename = "changes")]
     Changes(Vec<ByteBuf>),
-    /// A chunk of the encoded GC watermark ([`peerage_crdt::gc_watermark`]).
+    /// A chunk of the encoded garbage-collection watermark ([`peerage_crdt::gc_watermark`]).
     #[serde(rename = "floor")]
     Floor(ByteBuf),
     /// The end of the state, with the member's version vector.
@@ -63,7 +63,8 @@ pub enum MemberFrame {
     Admitted(Vec<ByteBuf>),
 }
 
-/// Asks another member, before an admission, how often an invitation has been used.
+/// A request to another member for how often an invitation has been used. It is sent before
+/// admitting a node, to enforce the invitation's use limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InviteUsageRequest {
     /// The invitation.
@@ -80,7 +81,8 @@ pub struct InviteUsageResponse {
     /// The nodes admitted with the invitation, as far as the responder knows.
     #[serde(rename = "a", default)]
     pub admitted: Vec<NodeId>,
-    /// The nodes about to be admitted by the responder, or by a member that recently queried it.
+    /// The nodes whose admission with this invitation is in progress, either on the responding
+    /// member or on a member that recently queried it.
     #[serde(rename = "p", default)]
     pub pending: Vec<NodeId>,
     /// Whether the invitation was revoked.
@@ -88,8 +90,8 @@ pub struct InviteUsageResponse {
     pub revoked: bool,
 }
 
-/// Maximum number of nodes in each list of a response. The rest are omitted: an invitation with
-/// more is either used up or unlimited.
+/// Maximum number of nodes in each list of an [`InviteUsageResponse`]. Further nodes can be
+/// omitted, because an invitation that has admitted more is either used up or unlimited.
 pub const LISTED_MAX: usize = 64;
 
 macro_rules! frame {
@@ -162,7 +164,8 @@ mod tests {
         assert_eq!(refusal.to_string(), "this node is green");
         assert_eq!((refusal.hint().as_str(), refusal.weight()), ("paint it blue", 4));
         assert!(refusal.is_transient());
-        // A member forwards the rejection unchanged.
+        // The unknown rejection must survive re-encoding, so that a member can forward it
+        // unchanged.
         let again = MemberFrame::Refused(refusal);
         assert_eq!(MemberFrame::decode(&again.encode()).unwrap(), again);
     }

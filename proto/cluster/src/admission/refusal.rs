@@ -4,7 +4,8 @@ use peerage_types::address::Address;
 use peerage_types::skew::ClockOffset;
 use serde::{Deserialize, Serialize};
 
-/// The weight of a rejection that every member would repeat.
+/// The highest [`Refusal::weight`]. It marks a rejection that every member would repeat, so trying
+/// another member is pointless.
 const FINAL_WEIGHT: u8 = 9;
 
 /// The reason why a join was rejected. Neither side has changed its state.
@@ -13,22 +14,25 @@ pub enum Refusal {
     /// The request cannot be decoded, or has a value that no valid request has.
     #[error("the request is malformed: {0}")]
     Malformed(String),
-    /// The terms are not what the issuer signed, or the proof fails.
+    /// The invitation's terms do not match the issuer's signature, or the joining node failed to
+    /// prove that it knows the secret.
     #[error("the Join Information was altered, or its secret is wrong")]
     NotProven,
-    /// The seed belongs to another cluster, or to none.
+    /// The contacted member belongs to another cluster, or to none.
     #[error("wrong cluster: the Join Information is for {wanted}, the node that answered {}", describe_other_cluster(.found.as_deref(), .ended.as_deref()))]
     WrongDataCenter {
         /// The cluster name in the invitation.
         wanted: String,
-        /// The name of the seed's cluster, or `None` if the seed is standalone.
+        /// The name of the contacted node's cluster, or `None` if that node is standalone.
         found: Option<String>,
-        /// How the seed's membership ended, if the invitation's cluster was its last one:
-        /// `was removed from North by root on pve-1`. Older versions do not send this field.
+        /// If the contacted node used to belong to the invitation's cluster: how that membership
+        /// ended, such as `was removed from North by root on pve-1`. Older versions do not send
+        /// this field.
         #[serde(default)]
         ended: Option<String>,
     },
-    /// The issuer is unknown to the seed, or is no longer a member.
+    /// The node that issued the invitation is unknown to the contacted member, or is no longer a
+    /// member.
     #[error("the Join Information was issued by {issuer}, which {}", if *.removed { "was removed from the cluster" } else { "is not known as a member here (yet)" })]
     Issuer {
         /// The issuer's name.
@@ -36,7 +40,8 @@ pub enum Refusal {
         /// Whether the issuer is a former member.
         removed: bool,
     },
-    /// The issuer cannot admit nodes until it is accepted.
+    /// The node that issued the invitation had itself joined beyond an invitation's use limit. It
+    /// cannot admit nodes until an operator accepts it.
     #[error(
         "the Join Information was issued by {issuer}, which joined beyond the use limit of its own \
          invitation and cannot admit nodes until it is accepted"
@@ -45,19 +50,20 @@ pub enum Refusal {
         /// The issuer's name.
         issuer: String,
     },
-    /// The seed cannot admit nodes until it is accepted.
+    /// The contacted member had itself joined beyond an invitation's use limit. It cannot admit
+    /// nodes until an operator accepts it.
     #[error(
         "{member} joined beyond the use limit of its own invitation, and cannot admit nodes until \
          it is accepted"
     )]
     SeedUnaccepted {
-        /// The seed's name.
+        /// The name of the contacted member.
         member: String,
     },
     /// The invitation has expired.
     #[error("the Join Information expired {} ago", .ago)]
     Expired {
-        /// How long ago it expired, such as `2 h 5 min`.
+        /// How long ago the invitation expired, such as `2 h 5 min`.
         ago: String,
     },
     /// The invitation was revoked.
@@ -69,17 +75,17 @@ pub enum Refusal {
         /// The invitation's use limit.
         uses: u32,
     },
-    /// The invitation is strict, so only its issuer may confirm an admission, and the issuer is
-    /// unreachable.
+    /// The invitation is strict, meaning that its issuer must confirm each admission, and the
+    /// issuer is unreachable.
     #[error("the Join Information is strict, and its issuer {issuer} cannot be asked now")]
     IssuerSilent {
         /// The issuer's name.
         issuer: String,
     },
-    /// Another member has the name.
+    /// Another member already has the requested node name.
     #[error("the name {name} is taken by {holder}")]
     NameTaken {
-        /// The name.
+        /// The requested node name.
         name: String,
         /// The short ID of the member that has the name.
         holder: String,
@@ -87,23 +93,23 @@ pub enum Refusal {
     /// The joiner asked to replace a member that is still online.
     #[error("{name} ({holder}) is not gone: {why}, at {}", .addresses.join(", "))]
     NotGone {
-        /// The name.
+        /// The requested node name.
         name: String,
         /// The short ID of the member that has the name.
         holder: String,
-        /// The seed's description of that member's status.
+        /// A description of the status of the member that has the name.
         why: String,
-        /// That member's addresses.
+        /// The addresses of the member that has the name.
         addresses: Vec<String>,
     },
-    /// The joiner asked to replace a member that is offline but may return soon.
+    /// The joiner asked to replace a member that is offline but might return soon.
     #[error("{name} ({holder}) may not be gone: {why}")]
     MaybeGone {
-        /// The name.
+        /// The requested node name.
         name: String,
         /// The short ID of the member that has the name.
         holder: String,
-        /// The seed's description of that member's status.
+        /// A description of the status of the member that has the name.
         why: String,
     },
     /// The name does not match the invitation's name pattern.
@@ -111,29 +117,29 @@ pub enum Refusal {
     NamePattern {
         /// The pattern.
         pattern: String,
-        /// The name.
+        /// The requested node name.
         name: String,
     },
     /// The node name is invalid.
     #[error("{0}")]
     BadName(String),
-    /// The clocks of the joiner and the seed differ too much.
+    /// The clocks of the joining node and the contacted member differ too much.
     #[error("this node's clock is {} that of {member}", ClockOffset(*.ahead_ms))]
     ClockOff {
         /// How far the joiner's clock is ahead, in milliseconds.
         ahead_ms: i64,
-        /// The seed's name.
+        /// The name of the contacted member.
         member: String,
     },
-    /// The seed's clock is known to be wrong. It rejects writes until that is fixed, so it cannot
-    /// admit nodes.
+    /// The contacted member knows that its own clock is wrong. It rejects writes until that is
+    /// fixed, so it cannot admit nodes.
     #[error("the clock of {member} itself is {} the median of {peers} other nodes, and it admits nobody until it is right", ClockOffset(*.ahead_ms))]
     SeedClockOff {
-        /// The seed's name.
+        /// The name of the contacted member.
         member: String,
-        /// How far its clock is ahead of the others', in milliseconds.
+        /// How far that member's clock is ahead of the median of its peers, in milliseconds.
         ahead_ms: i64,
-        /// How many others were measured.
+        /// Number of peers whose clocks were compared.
         peers: usize,
     },
     /// A member with the joiner's key is already online (duplicate identity).
@@ -141,9 +147,9 @@ pub enum Refusal {
         "an agent with the same node.key is {name} already, and is alive {place}: a disk or an image was copied"
     )]
     Copy {
-        /// The name of that member.
+        /// The name of the member that has the same key.
         name: String,
-        /// The location of that member, as a sentence fragment.
+        /// Where that member is running, as a fragment for the error message.
         place: String,
     },
     /// The node with the joiner's key was removed from the cluster.
@@ -163,7 +169,7 @@ pub enum Refusal {
     Version {
         /// The version that the joiner speaks.
         joiner: u16,
-        /// The seed's name.
+        /// The name of the contacted member.
         member: String,
         /// The version that the member speaks.
         found: u16,
@@ -171,17 +177,18 @@ pub enum Refusal {
     /// The member could not dial the joiner back.
     #[error("{member} cannot reach this node at {}: {cause}", .addresses.join(", "))]
     Unreachable {
-        /// The member that tried.
+        /// The name of the member that tried to connect to the joining node.
         member: String,
         /// The addresses that the member tried.
         addresses: Vec<String>,
         /// Why no attempt succeeded.
         cause: String,
     },
-    /// The seed cannot admit the joiner right now.
+    /// The contacted member cannot admit a node right now; the string says why.
     #[error("{0}")]
     Busy(String),
-    /// A reason from a newer version that this version does not know, as described by the seed.
+    /// A reason from a newer version that this version does not know, with the description that the
+    /// rejecting member sent.
     #[error("{}", .0.message)]
     Other(RefusalFallback),
 }
@@ -204,25 +211,27 @@ pub struct RefusalFallback {
 }
 
 impl Refusal {
-    /// Whether another member might still admit the joiner, because the cause lies with this seed
-    /// or depends on its clock, which may be wrong.
+    /// Returns whether another member might still admit the joining node. That is the case if the
+    /// cause lies with the contacted member (the seed), or depends on its clock.
     pub fn is_seed_specific(&self) -> bool {
         self.weight() < FINAL_WEIGHT
     }
 
-    /// Ranks this rejection against those of other seeds. If no seed admits the joiner, the
-    /// operator sees the one with the highest weight. A seed-specific rejection ranks below one
-    /// that every member would repeat.
+    /// Returns the priority of this rejection. If several members reject a join, the operator sees
+    /// the rejection with the highest weight. One that is specific to the contacted member ranks
+    /// below one that every member would repeat.
     pub fn weight(&self) -> u8 {
         match self {
             Self::WrongDataCenter { .. } => 0,
             Self::Busy(_) => 1,
             Self::SeedClockOff { .. } | Self::SeedUnaccepted { .. } => 2,
-            // Another member may already know that the issuer was admitted or accepted.
+            // Not final, because another member might already know that the issuer was admitted or
+            // accepted.
             Self::Issuer { removed: false, .. } | Self::IssuerUnaccepted { .. } => 3,
             Self::IssuerSilent { .. } => 4,
             Self::ClockOff { .. } => 5,
-            // The member's clock is near the joiner's, else it would have refused with `ClockOff`.
+            // Ranks above `ClockOff`, because this member's clock has already been found to agree
+            // with the joiner's.
             Self::Expired { .. } => 6,
             Self::MaybeGone { .. } => 7,
             Self::Issuer { removed: true, .. } => 8,
@@ -231,7 +240,7 @@ impl Refusal {
         }
     }
 
-    /// Whether the same request may succeed later without any action on the joiner's host.
+    /// Returns whether the same request could succeed later without any action on the joining host.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Busy(_)
@@ -413,7 +422,8 @@ pub(super) mod wire_format {
     }
 }
 
-/// Describes which cluster the seed belongs to, if it is not the invitation's.
+/// Describes the cluster membership of a contacted node that is not in the invitation's cluster,
+/// for an error message.
 fn describe_other_cluster(found: Option<&str>, ended: Option<&str>) -> String {
     match (ended, found) {
         (Some(ended), None) => format!("{ended}, and belongs to none now"),

@@ -1,8 +1,9 @@
-//! The join request and its validation by the seed.
+//! The join request, and its validation by the *seed*: the existing member that the joining node
+//! contacts.
 //!
-//! Validation is a pure function of the roster, the request and the time. Between [`validate_join`] and the
-//! admission, the agent checks what needs I/O: how many admissions other members have in progress,
-//! and whether the joiner can be dialled back.
+//! Validation is a pure function of the roster, the request and the time. Between [`validate_join`]
+//! and the admission, the agent checks what needs I/O: how many admissions other members have in
+//! progress, and whether the joiner can be dialled back.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::refusal::Refusal;
 use crate::invitation::{Invitation, Terms};
 use crate::roster::{ADDRESSES_MAX, MembershipState, NodeName, Roster};
 
-/// Maximum clock difference between a joiner and the seed.
+/// Maximum clock difference between a joining node and the member that admits it.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum size of an encoded request, in bytes.
@@ -58,8 +59,9 @@ pub struct JoinRequest {
     /// Whether to take over the name of a member that is gone, as after reinstalling a host.
     #[serde(default)]
     pub replace: bool,
-    /// Whether this is a dry run. A member that does not know this field is safe too: it admits the
-    /// joiner only after the ready frame, which a dry run never sends.
+    /// Whether this is a dry run. It is safe even with an older member that ignores this field,
+    /// because a member admits a node only after
+    /// [`JoinerFrame::Ready`](super::exchange::JoinerFrame::Ready), which a dry run never sends.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_looks: bool,
 }
@@ -99,32 +101,32 @@ pub struct ValidatedJoin {
     pub terms: Terms,
     /// The name that the joiner gets.
     pub name: NodeName,
-    /// Whether the joiner is already a member, in which case the invitation need not be valid any
-    /// more.
+    /// Whether the joining node is already a member, as when it retries after a crash. The
+    /// invitation then does not have to be valid any more.
     pub already: bool,
     /// The member whose name the joiner takes over. The caller must still check that this member is
     /// gone.
     pub replaces: Option<NodeId>,
 }
 
-/// The state of the seed that validates a join request.
+/// The local state that a member needs to validate a join request.
 #[derive(Debug, Clone)]
 pub struct JoinValidator<'a> {
-    /// The seed's ID.
+    /// The ID of the validating member.
     pub me: NodeId,
-    /// The seed's name.
+    /// The name of the validating member.
     pub name: &'a str,
-    /// The seed's cluster.
+    /// The ID of the validating member's cluster.
     pub datacenter: DataCenterId,
-    /// The seed's roster.
+    /// The validating member's list of members and invitations.
     pub roster: &'a Roster,
-    /// The seed's peer protocol version.
+    /// The validating member's peer protocol version.
     pub wire_version: u16,
-    /// The oldest peer protocol version that the seed supports.
+    /// The oldest peer protocol version that the validating member supports.
     pub wire_version_oldest: u16,
-    /// The seed's wall clock, in milliseconds since the Unix epoch.
+    /// The validating member's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// The skew of the seed's clock, if it is known to be wrong.
+    /// The skew of the validating member's clock, if that clock is known to be wrong.
     pub clock_off: Option<ClockOff>,
 }
 
@@ -153,7 +155,8 @@ pub fn validate_join(
     let proven = proof_payload(terms, joiner, &request.name, binding);
     let checked = terms.invite.verify(Domain::Joining, &proven, &signature_array(&request.proof)?);
     checked.map_err(|_| Refusal::NotProven)?;
-    // Only the newer side knows whether it still supports the older side's version.
+    // Check compatibility in both directions: each side's version must be at least the oldest that
+    // the other supports.
     if request.wire_version < judge.wire_version_oldest
         || judge.wire_version < request.wire_version_oldest
     {
@@ -199,9 +202,8 @@ fn validate_terms(
 ) -> Result<(NodeName, Option<NodeId>), Refusal> {
     match roster.member(&terms.issuer).map(|m| &m.standing) {
         Some(MembershipState::Member) => {}
-        // The issuer has left. The invitations that it issued as a member are recorded and stay
-        // valid. Any other terms that it signs are rejected, or it could readmit itself without a
-        // member's token.
+        // The issuer has left the cluster. Only invitations that were recorded while it was a
+        // member stay valid. Otherwise it could sign a new invitation and use it to readmit itself.
         Some(MembershipState::Left(_)) if is_on_record(terms, roster) => {}
         standing => {
             let removed = standing.is_some();
@@ -239,25 +241,27 @@ fn validate_terms(
     }
 }
 
-/// Whether `name` matches an invitation's pattern. Case-insensitive, like all name comparisons.
+/// Returns whether `name` matches an invitation's pattern. Case-insensitive, like all name
+/// comparisons.
 fn name_matches(pattern: &str, name: &str) -> bool {
     WildMatch::new_case_insensitive(pattern).matches(name)
 }
 
-/// Whether the roster's record of the invitation has exactly these terms.
+/// Returns whether the roster's record of the invitation has exactly these terms.
 fn is_on_record(terms: &Terms, roster: &Roster) -> bool {
     roster.invite(&terms.invite).is_some_and(|record| record.terms.as_ref() == Some(terms))
 }
 
-/// Whether a member must be accepted before it can admit nodes.
+/// Returns whether a member joined beyond its invitation's use limit and has not been accepted by
+/// an operator yet. Such a member cannot admit nodes.
 fn is_unaccepted(roster: &Roster, id: &NodeId) -> bool {
     roster.member(id).is_some_and(|member| member.unaccepted.is_some())
 }
 
-/// Checks that an invitation that has admitted `admitted` nodes may admit one more.
+/// Checks that an invitation that has admitted `admitted` nodes is still below its use limit.
 ///
 /// # Errors
-/// [`Refusal::UsedUp`].
+/// [`Refusal::UsedUp`] if the limit is reached.
 pub fn check_uses_left(terms: &Terms, admitted: usize) -> Result<(), Refusal> {
     match terms.uses {
         Some(uses) if admitted >= uses as usize => Err(Refusal::UsedUp { uses }),
@@ -468,8 +472,8 @@ mod tests {
         assert_eq!(code(other_name), "not_proven");
     }
 
-    /// A seed whose clock is two hours ahead must not report the joiner's clock as wrong or the
-    /// invitation as expired.
+    /// A member that knows that its clock is two hours ahead must report that, and not blame the
+    /// joining node's clock or call the invitation expired.
     #[test]
     fn skewed_seed_reports_its_own_clock() {
         let mut scene = JoinFixture::new();
@@ -521,8 +525,8 @@ mod tests {
         assert_eq!(scene.validate(2, "pve-2").unwrap_err().code(), "issuer");
     }
 
-    /// Two nodes join with a single-use invitation. The second then issues its own invitation and
-    /// acts as a seed.
+    /// Two nodes join with one single-use invitation. Until an operator accepts the second, it must
+    /// be unable to admit nodes, either with its own invitation or as the contacted member.
     #[test]
     fn over_limit_member_cannot_admit_until_accepted() {
         let mut scene = JoinFixture::new();

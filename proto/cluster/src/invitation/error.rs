@@ -2,7 +2,7 @@
 
 use super::PREFIX;
 
-/// Why a string is not Join Information.
+/// The reason that a string is not a valid join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The string is not a token at all.
@@ -10,7 +10,7 @@ pub enum TokenError {
         "this is not Join Information: it must start with `{PREFIX}`, as `peerage invite` prints it"
     )]
     NotJoinInformation,
-    /// Made by another version.
+    /// The token was made by an incompatible version of peerage.
     #[error(
         "this Join Information was made by another version of peerage; upgrade this node, or make it on a node of this version"
     )]
@@ -20,7 +20,7 @@ pub enum TokenError {
         "this Join Information is damaged (a character is missing or altered): copy the whole string again"
     )]
     Damaged,
-    /// Intact, but the issuer's signature does not match.
+    /// The token's checksum is valid, but the issuer's signature does not match.
     #[error(
         "this Join Information was not signed by the node that it names as its issuer: do not trust where it came from"
     )]

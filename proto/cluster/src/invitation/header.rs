@@ -15,7 +15,7 @@ pub(super) enum TokenFormat {
 }
 
 impl TokenFormat {
-    /// Mask of the header's format bits. `SHORT` is their value for [`TokenFormat::Short`].
+    /// Mask of the two header bits that select the token format.
     pub(super) const BITS: u16 = 0xc000;
     pub(super) const SHORT: u16 = 0x8000;
 

@@ -50,9 +50,10 @@ const CHECK_LEN: usize = 4;
 /// A join token: an invitation and, optionally, its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinInformation {
-    /// The part that a joiner presents to the seed.
+    /// The signed invitation, which a joining node presents to an existing member.
     pub invitation: Invitation,
-    /// The secret that a joiner proves it holds, or `None` if the token was issued without it.
+    /// The secret whose possession a joining node must prove, or `None` if the token was issued
+    /// without it.
     pub secret: Option<Secret>,
 }
 
@@ -95,7 +96,7 @@ impl JoinInformation {
         }
     }
 
-    /// Whether this is the secret that belongs to the invitation.
+    /// Returns whether `secret` belongs to this invitation.
     pub fn matches_secret(&self, secret: &Secret) -> bool {
         secret.key().invite_id() == self.invitation.terms.invite
     }
@@ -104,8 +105,8 @@ impl JoinInformation {
 impl fmt::Display for JoinInformation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Invitation { terms, body, signature } = &self.invitation;
-        // A reader of the short form encodes the terms again, as this version does, and checks the
-        // signature.
+        // The short format works only if re-encoding the terms reproduces the signed bytes, because
+        // its parser verifies the signature over that re-encoding.
         let is_ours = codec::encode(terms)[..] == body[..];
         let content = short::write(terms, signature, self.secret.as_ref());
         let short = TokenFormat::Short { content: content.len() }.to_header().filter(|_| is_ours);

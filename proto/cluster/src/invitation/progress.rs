@@ -11,7 +11,7 @@ use super::{CHECK_LEN, PREFIX, TOKEN_CHARS_MAX, verify_checksum};
 /// The completeness of a partially entered token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// Complete, according to its length and checksum.
+    /// The token is complete, according to its length and checksum.
     Whole,
     /// A valid prefix; more input is needed.
     More,

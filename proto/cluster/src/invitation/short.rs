@@ -19,18 +19,20 @@ use peerage_types::identity::SIGNATURE_LEN;
 
 use crate::invitation::{SEEDS_MAX, Secret, Seed, Terms, TokenError};
 
-/// Flags: which optional parts are present, and whether the invitation is strict.
+/// Flag bit: the token includes the invitation's secret. The next three flags mark a use limit, a
+/// name pattern and a strict invitation.
 const WITH_SECRET: u8 = 0x01;
 const BOUNDED: u8 = 0x02;
 const WITH_PATTERN: u8 = 0x04;
 const STRICT: u8 = 0x08;
 const KNOWN_FLAGS: u8 = WITH_SECRET | BOUNDED | WITH_PATTERN | STRICT;
 
-/// Tag of a seed: the issuer itself, or another member whose ID follows.
+/// Tag for a contact member (seed) that is the invitation's issuer, so that its ID is not repeated.
+/// [`OTHER`] is followed by the member's ID.
 const ISSUER: u8 = 0;
 const OTHER: u8 = 1;
 
-/// Tag of an address: IPv4, IPv6 or host name.
+/// Tag that precedes an IPv4 address. The next two tags precede an IPv6 address and a host name.
 const IPV4: u8 = 4;
 const IPV6: u8 = 6;
 const NAME: u8 = 10;
@@ -87,7 +89,8 @@ pub(super) fn write(
 /// Decodes the output of [`write`].
 ///
 /// # Errors
-/// [`TokenError::Damaged`], or [`TokenError::Version`] for an unknown flag or tag.
+/// [`TokenError::Damaged`] if the input is malformed, or [`TokenError::Version`] for an unknown
+/// flag or tag.
 pub(super) fn read(bytes: &[u8]) -> Result<Content, TokenError> {
     let mut from = Reader(bytes);
     let [flags] = from.array()?;

@@ -13,20 +13,22 @@ use super::TokenError;
 /// Maximum size in bytes of the encoded terms, and of a short-format token's content.
 pub const TERMS_BYTES_MAX: usize = 4 * 1024;
 
-/// Maximum number of seeds in an invitation.
+/// Maximum number of seeds (members that a joining node can contact) listed in an invitation.
 pub const SEEDS_MAX: usize = 5;
 
-/// A member that a joiner may contact to join.
+/// An existing member that a joining node can contact to be admitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
-    /// The seed's public key, which the node at these addresses must prove it holds.
+    /// This member's public key. The node that answers at `addresses` must prove that it holds the
+    /// private key.
     pub node: NodeId,
-    /// The seed's addresses when the invitation was issued.
+    /// This member's addresses when the invitation was issued.
     #[serde(deserialize_with = "address::known")]
     pub addresses: Vec<Address>,
 }
 
-/// The signed content of an invitation: the cluster, the seeds and the limits on its use.
+/// The signed content of an invitation: the cluster, the members to contact, and the limits on its
+/// use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// The cluster ID.
@@ -39,7 +41,7 @@ pub struct Terms {
     pub issuer_name: String,
     /// The invitation ID: the public half of the key derived from its secret.
     pub invite: InviteId,
-    /// The members that a joiner may contact.
+    /// The members that a joining node can contact.
     pub seeds: Vec<Seed>,
     /// Start of validity, in milliseconds since the Unix epoch.
     pub issued_ms: u64,
@@ -57,13 +59,14 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Whether the encoded terms fit in [`TERMS_BYTES_MAX`]. No node accepts longer ones.
+    /// Returns whether the encoded terms fit in [`TERMS_BYTES_MAX`]. No node accepts longer ones.
     pub fn fit(&self) -> bool {
         codec::encode(self).len() <= TERMS_BYTES_MAX
     }
 
-    /// Whether `member` must query the other members before admitting a node under these terms. It
-    /// does so right before each admission, so such admissions are serialized.
+    /// Returns whether `member` must query other members before it admits a node with this
+    /// invitation. It must if the invitation has a use limit, or is strict and was issued by
+    /// another node. The query precedes each admission, so such admissions happen one at a time.
     pub fn needs_usage_query(&self, member: NodeId) -> bool {
         self.uses.is_some() || (self.strict && self.issuer != member)
     }

@@ -138,7 +138,8 @@ fn long_format_tokens_still_parse() {
     }
 }
 
-/// A newer issuer signs terms with a field that this version does not know.
+/// A newer version signs terms with a field that this version does not know. The token must keep
+/// the signed bytes, or the signature would break.
 #[test]
 fn terms_with_unknown_fields_keep_their_encoding() {
     #[derive(Serialize)]
@@ -180,7 +181,8 @@ fn host_name_costs_its_length_plus_one_byte() {
     assert_eq!(bytes(&text).len(), bytes(&sample().to_string()).len() + instead_of_ipv4);
 }
 
-/// Uses the maximum number of seeds, each with the maximum number of the longest host names.
+/// With four host names of nearly maximum length per contact member (seed), the invitation fits the
+/// size limit for one member but not for the maximum number.
 #[test]
 fn long_host_names_fit_for_one_seed_but_not_all() {
     let JoinInformation { invitation, .. } = sample();
@@ -200,7 +202,7 @@ fn invalid_host_name_is_reported_as_damaged() {
     let text = sample_with_host_name().to_string();
     let mut bytes = BASE64URL_NOPAD.decode(&text.as_bytes()[PREFIX.len()..]).unwrap();
     let at = bytes.windows(5).position(|window| window == b"pve-1").unwrap();
-    // The issuer's name comes first, the name of the seed's address after it.
+    // `pve-1` occurs first as the issuer's name. Find its second occurrence, in the address.
     let at = at + 1 + bytes[at + 1..].windows(5).position(|w| w == b"pve-1").unwrap();
     bytes[at] = b'-';
     let end = bytes.len() - CHECK_LEN;
@@ -210,7 +212,7 @@ fn invalid_host_name_is_reported_as_damaged() {
     assert_eq!(JoinInformation::parse(&text).unwrap_err(), TokenError::Damaged);
 }
 
-/// The token is assembled without the issuer's key.
+/// A token whose terms were altered without the issuer's key is rejected as forged.
 #[test]
 fn unsigned_short_format_terms_are_forged() {
     let JoinInformation { invitation, secret } = sample();
@@ -244,12 +246,12 @@ fn non_tokens_give_specific_errors() {
     assert_eq!(parse_error(""), TokenError::NotJoinInformation);
 }
 
-/// A name of at most 16 bytes.
+/// Generates names of at most 16 bytes.
 fn name() -> impl Strategy<Value = String> {
     prop_oneof!["[ -~]{1,16}", "[a-z0-9-]{16}", "[äöüß]{1,8}", "[一-三]{1,5}"]
 }
 
-/// Generates terms without seeds, issued before the year 2109.
+/// Generates invitation terms that list no members to contact and were issued before the year 2109.
 fn terms() -> impl Strategy<Value = Terms> {
     let times = (0..1_u64 << 42, 0..1_u64 << 42);
     let what = (name(), name(), any::<Option<u32>>(), any::<bool>());

@@ -23,7 +23,7 @@ pub struct Counts {
 pub enum AckOutcome {
     /// An ACK arrived in this step. The check continues.
     Answer,
-    /// Nothing is decided yet.
+    /// No ACK arrived in this step, but the timeout has not expired. The check continues.
     Open,
     /// Everything was acknowledged, or nothing needs an ACK. The check is over.
     Done,
@@ -68,7 +68,8 @@ impl AckCheck {
             return AckOutcome::Answer;
         }
         if now.saturating_sub(begun) > step * 2 {
-            // This host stalled, so ACKs that arrived meanwhile may not have been processed yet.
+            // This step took far too long, so this host stalled. Restart the timeout, because ACKs
+            // that arrived meanwhile might not have been processed yet.
             (self.unacked_since, self.is_acked) = (None, false);
         } else if counts.questions != before.questions {
             self.unacked_since.get_or_insert(begun + step);
@@ -89,8 +90,8 @@ mod tests {
     use super::AckOutcome::{Answer, Done, Open, Silent};
     use super::*;
 
-    /// Returns the outcome of each step, given as (end in milliseconds, ack-eliciting frames,
-    /// ACKs).
+    /// Runs an [`AckCheck`] and returns the outcome of each step. A step is given as its end time
+    /// in milliseconds, the total of frames sent that need an ACK, and the total of ACKs received.
     fn outcomes(steps: &[(u64, u64, u64)]) -> Vec<AckOutcome> {
         let mut look = AckCheck::new(Counts::default(), Duration::ZERO);
         let step = |&(ms, questions, answers): &(u64, u64, u64)| {

@@ -13,11 +13,12 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Minimum timeout, as a multiple of the round-trip time.
 const ROUND_TRIPS: u32 = 4;
 
-/// Maximum head start of direct addresses over relays, if another member is known to reach the node
-/// or a path was lost. Well within the time allowed for a failover.
+/// Maximum time that a dial tries only direct addresses before it also tries relaying through other
+/// members. It applies if another member is known to reach the node or a path was lost, and is well
+/// within the time allowed for a failover.
 const RELAY_DELAY_MAX: Duration = Duration::from_millis(1500);
 
-/// Number of concurrent dials of each kind on a heavily overloaded host.
+/// Number of dials that can run at once, per pool of dial permits, on a heavily overloaded host.
 const OVERLOADED_DIAL_CONCURRENCY: usize = 2;
 
 /// An ACK timeout that adapts to false suspicions.
@@ -31,14 +32,14 @@ impl Default for AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
-    /// Returns the timeout for the given round-trip time, scaled by the local overload factor
-    /// `lateness`.
+    /// Returns the ACK timeout for the given round-trip time, scaled by this host's overload factor
+    /// (1 on a healthy host).
     pub fn timeout(&self, rtt: Duration, lateness: u32) -> Duration {
         (self.0 * lateness).min(TIMEOUT_MAX).max(rtt * ROUND_TRIPS)
     }
 
-    /// Returns the head start of direct addresses before relays are tried. Longer if hosts are
-    /// slow.
+    /// Returns how long a dial tries only direct addresses before it also tries relays. The delay
+    /// is longer if hosts are slow.
     pub fn relay_delay(&self, lateness: u32) -> Duration {
         (self.timeout(Duration::ZERO, lateness) / 2).min(RELAY_DELAY_MAX)
     }
@@ -54,11 +55,12 @@ impl AdaptiveTimeout {
     }
 }
 
-/// Returns how many of the `places` permits one dial takes, given the local overload factor: one on
-/// a healthy host, more on an overloaded one. Otherwise many handshakes would share the CPU and all
-/// time out.
+/// Returns how many permits of the dial semaphore one dial takes: one on a healthy host, and more
+/// on an overloaded one. This limits concurrent handshakes, which would otherwise share the CPU and
+/// all time out.
 pub fn permits_per_dial(places: usize, lateness: u32) -> u32 {
-    // A quarter of the permits is left for dials that have released all but one of theirs.
+    // Divide only three quarters of the permits. The rest is left for older dials, which keep one
+    // permit each after releasing their others.
     let most = u32::try_from(places * 3 / 4 / OVERLOADED_DIAL_CONCURRENCY).unwrap_or(1).max(1);
     lateness.saturating_pow(2).min(most)
 }

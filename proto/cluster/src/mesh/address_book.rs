@@ -8,8 +8,8 @@ use peerage_types::address::Address;
 use super::path::Path;
 use crate::roster::ADDRESSES_MAX;
 
-/// Maximum number of addresses tried per node: those in the roster, plus some that only its last
-/// hello listed.
+/// Maximum number of addresses tried per node. It allows for those in the roster plus those that
+/// the node listed only in its last handshake message.
 const ADDRESSES_TRIED_MAX: usize = 2 * ADDRESSES_MAX;
 
 /// The addresses of a node according to the roster.
@@ -22,7 +22,7 @@ pub struct RosterAddrs {
 }
 
 impl RosterAddrs {
-    /// Whether the node is known at all.
+    /// Returns whether the roster has any address for the node.
     pub fn is_known(&self) -> bool {
         !self.told.is_empty()
     }
@@ -37,21 +37,24 @@ impl From<Vec<Address>> for RosterAddrs {
 /// All address information that this node has about a peer.
 #[derive(Debug, Default)]
 pub(super) struct PeerAddrs {
-    /// The addresses in the peer's last hello, at most [`ADDRESSES_MAX`].
+    /// The addresses that the peer listed in its last hello (handshake message), at most
+    /// [`ADDRESSES_MAX`].
     advertised: Vec<Address>,
-    /// The advertised addresses in the roster when that hello arrived.
+    /// The peer's addresses in the roster at the time of its last hello (handshake message). Used
+    /// to detect that the roster has changed since.
     roster_at_hello: Vec<Address>,
     /// The source address of the peer's last inbound direct connection.
     seen: Option<SocketAddr>,
     /// The peer's current addresses at which it has been reached since this agent started.
     proven: BTreeSet<SocketAddr>,
-    /// Whether the peer has sent a hello since this agent started.
+    /// Whether the peer has completed a handshake since this agent started.
     pub(super) is_met: bool,
 }
 
 impl PeerAddrs {
-    /// Records a peer's hello and the connection's path. `dialled` is whether this node dialled,
-    /// and `known` resolves addresses to their current IP addresses.
+    /// Records the addresses in a peer's hello (handshake message) and the connection's path.
+    /// `dialled` is whether this node opened the connection. The callback resolves addresses to
+    /// their current IP addresses.
     pub(super) fn record_hello(
         &mut self,
         advertised: &[Address],
@@ -73,12 +76,13 @@ impl PeerAddrs {
         }
     }
 
-    /// Returns the peer's addresses, best first, or none if the roster has none (the node is not a
-    /// member).
+    /// Returns the peer's addresses, best first. Returns none if the roster has none, because the
+    /// node is then not a member.
     ///
-    /// Those of the last hello precede the roster's until the roster changes. Observed addresses
-    /// come last, because they may be NAT mappings: first the one seen by this node, then those
-    /// seen by the admitting member.
+    /// The addresses from the peer's last handshake come before those in the roster, unless the
+    /// roster has changed since. Observed source addresses come last, because they might be NAT
+    /// mappings: first the one seen by this node, then those seen by the member that admitted the
+    /// peer.
     pub(super) fn addresses(&self, roster: RosterAddrs) -> Vec<Address> {
         let RosterAddrs { told: roster, seen } = roster;
         if roster.is_empty() {
@@ -99,7 +103,8 @@ impl PeerAddrs {
         addresses
     }
 
-    /// Whether the peer has been reached at any of these addresses since this agent started.
+    /// Returns whether the peer has been reached at any of these addresses since this agent
+    /// started.
     pub(super) fn is_proven(&self, addresses: &[SocketAddr]) -> bool {
         addresses.iter().any(|address| self.proven.contains(address))
     }
@@ -161,10 +166,10 @@ mod tests {
         let roster = || places(&[on(1), on(3)]);
         addrs.record_hello(&[named(), on(1)], roster(), Path::Direct(at(9)), false, resolve);
         assert_eq!(addrs.addresses(roster()), [named(), on(1), on(3), on(9)]);
-        // The roster was corrected since, so its addresses come first, and those of the hello stay
-        // behind them.
+        // The roster has changed since the handshake, so its addresses now come before those from
+        // the handshake.
         assert_eq!(addrs.addresses(places(&[on(4)])), [on(4), named(), on(1), on(9)]);
-        // The node is no member any more.
+        // A node without addresses in the roster is no longer a member, and is not dialed.
         assert!(addrs.addresses(RosterAddrs::default()).is_empty());
     }
 
@@ -198,9 +203,9 @@ mod tests {
         let direct = |port| Path::Direct(at(port));
         assert_eq!(better_than(direct(3), true, all()), [at(1), at(2)]);
         assert!(better_than(direct(1), true, all()).is_empty());
-        // An address that the node no longer has.
+        // If the current address is no longer listed, every listed address is better.
         assert_eq!(better_than(direct(7), true, all()), all());
-        // The node that did not dial looks for nothing better.
+        // Only the node that opened a direct connection looks for a better address.
         assert!(better_than(direct(3), false, all()).is_empty());
         for dialled in [true, false] {
             assert_eq!(better_than(Path::Through(NodeId([1; 32])), dialled, all()), all());

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 
-/// Rate limit on failed dials. The burst allows for a cold start, when most members are not up yet.
+/// Rate limit on failed dials to nodes that were never reached. The burst allows for a cold start,
+/// when most members are not up yet.
 const FAILURES: RateLimit = RateLimit { per_second: 0.2, burst: 128.0 };
 
-/// Rate limit on failed dials triggered by gossip about the node. When a partition heals, there is
-/// one for each member at once.
+/// Separate rate limit on failed dials that were triggered by gossip about the target. The burst
+/// allows for a partition healing, which triggers a dial to every member at once.
 const FAILURES_ON_NEWS: RateLimit = RateLimit { per_second: 0.2, burst: 64.0 };
 
 /// Token buckets for dials to nodes that were never reached.
@@ -44,7 +45,8 @@ impl FirstDialLimiter {
         if bucket.take() { Ok(()) } else { Err(bucket.wait(of)) }
     }
 
-    /// Refunds the token of a dial that succeeded or had no address.
+    /// Returns the token that a dial took, because the dial succeeded or was never attempted for
+    /// lack of an address.
     pub(super) fn refund(&mut self, on_news: bool) {
         let (of, bucket) = self.bucket(on_news);
         bucket.give_back(of);
@@ -55,8 +57,8 @@ impl FirstDialLimiter {
 mod tests {
     use super::*;
 
-    /// Without the limit, invented members make each honest node send 1 MB/s to their addresses
-    /// indefinitely.
+    /// Without the limit, a malicious member could add fake members with a victim's addresses, and
+    /// every honest node would send 1 MB/s of dials there indefinitely.
     #[test]
     fn failed_first_dials_are_rate_limited() {
         let mut limiter = FirstDialLimiter::default();

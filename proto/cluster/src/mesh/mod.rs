@@ -2,7 +2,8 @@
 //! to dial, which of two connections wins, how long to wait for an ACK, and when to migrate to
 //! another path.
 //!
-//! Times are on the caller's monotonic clock. `draw` parameters are random numbers from 0 to 1.
+//! Times are on the caller's monotonic clock. Parameters that supply jitter are random numbers from
+//! 0 to 1.
 
 mod ack_timeout;
 mod adaptive_timeout;

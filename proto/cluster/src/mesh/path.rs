@@ -8,7 +8,7 @@ use peerage_types::id::NodeId;
 /// How a peer is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
-    /// At this address.
+    /// The peer is reached directly at this address.
     Direct(SocketAddr),
     /// Relayed by another member, which cannot read the traffic.
     Through(NodeId),
@@ -31,13 +31,14 @@ impl Path {
         }
     }
 
-    /// Whether the path has no relay.
+    /// Returns whether the path is direct, without a relay.
     pub fn is_direct(&self) -> bool {
         matches!(self, Self::Direct(_))
     }
 }
 
-/// The alternate form (`{:#}`) is for use within a sentence.
+/// Formats the path as its address or relay. The alternate form (`{:#}`) puts `at` before an
+/// address, for use within a sentence.
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -14,14 +14,14 @@ use super::path::Path;
 /// Backoff between failover attempts to an unresponsive peer.
 const FAILOVER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 
-/// Initial delay before a path upgrade is attempted.
+/// Initial delay before trying to move a connection to a better path.
 const UPGRADE_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum delay before trying a better path or one with a larger MTU.
 pub const UPGRADE_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Maximum delay before trying addresses at which the peer was never reached. Many hosts have
-/// addresses that are unreachable from here.
+/// Maximum delay between attempts on better addresses at which the peer was never reached. It is
+/// long because many hosts advertise addresses that some peers can never reach.
 const UNPROVEN_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// The health of a connection.
@@ -29,7 +29,7 @@ const UNPROVEN_WAIT_MAX: Duration = Duration::from_secs(120);
 pub struct Condition {
     /// The current path.
     pub path: Path,
-    /// Whether this node dialled.
+    /// Whether this node opened the connection.
     pub dialled: bool,
     /// Whether the connection is suspect because the peer does not respond.
     pub is_doubted: bool,
@@ -40,15 +40,15 @@ pub struct Condition {
 /// The path change that a connection needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathAction {
-    /// None: the peer responds, and no path is better.
+    /// No change is needed: the peer responds, and no path is better.
     Nothing,
     /// Fail over to any working path, because this one is unresponsive.
     Rescue {
-        /// A member that must not be used as the relay.
+        /// The relay of the unresponsive path, if any. The new path must not use it.
         not_through: Option<NodeId>,
     },
     /// Move to any other working path, because this one drops large packets. Handshake packets are
-    /// large, so a successful handshake proves that the MTU suffices.
+    /// large, so a successful handshake proves that the new path's MTU suffices.
     Wider,
     /// Upgrade to a better direct path.
     Better {
@@ -74,7 +74,8 @@ pub(super) fn select_path_action(
     }
     let all = addrs.addresses(roster);
     let better = better_than(path, dialled, known(&all));
-    // A name that does not resolve now may give a direct path later.
+    // On a relayed path, also keep trying DNS names that do not resolve yet, because they might
+    // give a direct path later.
     let is_unknown = |at: &Address| at.name().is_some() && known(slice::from_ref(at)).is_empty();
     let unknown = all.into_iter().filter(|at| !path.is_direct() && is_unknown(at));
     let addresses: Vec<Address> = better.iter().copied().map(Address::Ip).chain(unknown).collect();
@@ -109,8 +110,9 @@ impl Attempts {
         Some(wait)
     }
 
-    /// Returns the delay before the next path upgrade. `falls` is how many consecutive times a path
-    /// failed soon after migrating to it.
+    /// Returns the delay before the next attempt to move to a better path. The delay grows with the
+    /// failed attempts, and with the number of consecutive times that a new path failed soon after
+    /// the move.
     pub fn upgrade_delay(&self, wait_max: Duration, falls: u32, draw: f64) -> Duration {
         Backoff::new(UPGRADE_DELAY, wait_max).jittered_wait(self.upgrades.max(falls), draw)
     }

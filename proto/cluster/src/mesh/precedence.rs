@@ -14,13 +14,13 @@ const SIMULTANEOUS: Duration = DIAL_TIMEOUT;
 /// The properties that decide between two connections to one node. Both ends know all of them.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectionRank {
-    /// The peer's boot ID.
+    /// The peer's boot counter, which increases each time its agent restarts.
     pub boot: u64,
     /// The node that dialled.
     pub dialler: NodeId,
     /// Whether the path has no relay.
     pub is_direct: bool,
-    /// The connection ID, which both ends derive.
+    /// The connection ID. Both ends derive the same value from the connection's secrets.
     pub name: u64,
     /// The ID of the connection that the dialler replaced with this one.
     pub supersedes: Option<u64>,
@@ -35,7 +35,7 @@ pub enum Precedence {
     Better,
     /// The old connection wins; the new one is closed soon.
     Worse,
-    /// The new connection is from an earlier boot of the peer.
+    /// The new connection was made before the peer's latest restart.
     Stale,
 }
 
@@ -91,11 +91,14 @@ mod tests {
     fn simultaneous_dials_keep_the_lower_key() {
         assert_eq!(precedence(by(HIGH, 1), by(LOW, 1), SOON), Precedence::Better);
         assert_eq!(precedence(by(LOW, 1), by(HIGH, 1), SOON), Precedence::Worse);
-        // The same dialler again: it lost the first.
+        // A second dial by the same node wins, because that node must have lost its first
+        // connection.
         assert_eq!(precedence(by(LOW, 1), by(LOW, 1), SOON), Precedence::Better);
-        // Much later: the node with the higher key lost the connection that we still hold.
+        // A much later dial wins even from the node with the higher key, because that node must
+        // have lost the old connection.
         assert_eq!(precedence(by(LOW, 1), by(HIGH, 1), SIMULTANEOUS), Precedence::Better);
-        // A later boot wins and an earlier one loses, regardless of the dialler.
+        // A connection made after the peer restarted wins over one made before, regardless of who
+        // dialled.
         assert_eq!(precedence(by(LOW, 1), by(HIGH, 2), SOON), Precedence::Restart);
         assert_eq!(precedence(by(LOW, 2), by(LOW, 1), SIMULTANEOUS), Precedence::Stale);
     }

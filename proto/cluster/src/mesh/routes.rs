@@ -43,8 +43,8 @@ struct Route {
     backoff_until: Duration,
     /// Whether the failed dial was made only to relay packets for other nodes.
     is_relay_backoff: bool,
-    /// Set while dialling a node that was never reached: whether gossip about the node triggered
-    /// the dial.
+    /// `Some` while dialling a node that has never been reached. The value is `true` if gossip
+    /// about the node triggered the dial.
     first_dial: Option<bool>,
     /// Whether the node was reported back online after the last dial began.
     came_back: bool,
@@ -54,7 +54,7 @@ struct Route {
     flaps: u32,
 }
 
-/// Why a node cannot be dialled now, with the remaining delay.
+/// The reason why a node cannot be dialled now. Each variant holds the remaining delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DialDelay {
     /// Backing off after a failed dial.
@@ -74,7 +74,7 @@ pub enum Failure {
     Unreached,
 }
 
-/// The existing connection, when another one arrives.
+/// The connection that already exists to a node when a second one is established.
 #[derive(Debug, Clone, Copy)]
 pub struct ExistingConnection {
     /// The properties that decide between the two connections.
@@ -86,8 +86,8 @@ pub struct ExistingConnection {
 }
 
 impl Routes {
-    /// Begins a dial to a node that is neither connected nor being dialled. With `on_news`, the
-    /// node is known to be up and its backoff is reset.
+    /// Begins a dial to a node that is neither connected nor being dialled. Set `after_gossip` if
+    /// gossip reported that the node is up; its backoff is then reset.
     ///
     /// # Errors
     /// [`DialDelay`] if the dial must wait.
@@ -126,9 +126,9 @@ impl Routes {
         }
     }
 
-    /// Marks the [failed](Self::dial_failed) dial as made only for relaying. It tried no relays
-    /// itself, so its backoff does not block [`Self::begin_dial`], though [`Self::is_backing_off`] reports
-    /// it.
+    /// Records that the [failed](Self::dial_failed) dial was made only to relay packets for other
+    /// nodes. Such a dial tries direct addresses only, so its backoff does not block
+    /// [`Self::begin_dial`]. [`Self::is_backing_off`] still reports the backoff.
     pub fn relay_dial_failed(&mut self, id: NodeId) {
         self.routes.entry(id).and_modify(|route| route.is_relay_backoff = true);
     }
@@ -174,8 +174,8 @@ impl Routes {
         Some(precedence)
     }
 
-    /// Records the addresses in a node's hello and the connection's path. `known` resolves
-    /// addresses to their current IP addresses.
+    /// Records the addresses that a node advertised in its hello message, and the connection's
+    /// network path. `resolve_ips` resolves addresses to their current IP addresses.
     pub fn record_hello(
         &mut self,
         id: NodeId,
@@ -243,8 +243,8 @@ impl Routes {
         through
     }
 
-    /// Returns the path change that the connection to a node needs. `known` is as for
-    /// [`Self::record_hello`].
+    /// Decides whether the connection to a node should move to another network path. `resolve_ips`
+    /// resolves addresses to their current IP addresses.
     pub fn path_action(
         &self,
         id: NodeId,

@@ -14,7 +14,7 @@ use super::*;
 
 const IDS: [NodeId; 2] = [NodeId([1; 32]), NodeId([2; 32])];
 
-/// How long the losing connection stays open.
+/// Delay before a connection that lost the tie-break is closed.
 const RETIREMENT: Duration = Duration::from_secs(1);
 
 /// Interval at which each node has data for the other.
@@ -32,7 +32,7 @@ fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
     addresses.iter().filter_map(Address::ip).collect()
 }
 
-/// A connection, with the boot IDs of both ends.
+/// A simulated connection. `boots` holds the restart counter of each end.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Link {
     name: u64,

@@ -31,7 +31,8 @@ const ACCEPTED: &str = "accepted";
 /// Maximum number of an invitation's earlier users listed in a message.
 const NAMED_MAX: usize = 3;
 
-/// Returns who accepted a member, if the acceptance is for the invitation that it joined with.
+/// Returns who accepted a member that joined beyond an invitation's use limit, and when. Returns
+/// `None` unless the acceptance is for `invite`, the invitation that the member joined with.
 pub(super) fn read(document: &Document, invite: Option<InviteId>) -> Option<MembershipStamp> {
     let (_, value, change) = document.fields().find(|(field, _, _)| field.as_str() == ACCEPTED)?;
     let of = value.get("invite").and_then(Value::as_str).and_then(|text| text.parse().ok());
@@ -45,8 +46,9 @@ impl Roster {
         edit([(ACCEPTED, json!({"invite": member.invite}))])
     }
 
-    /// Whether a member may accept others: it must not be unaccepted itself. If only unaccepted
-    /// members remain, all of them may, to avoid a deadlock.
+    /// Whether a member is allowed to accept nodes that joined beyond an invitation's use limit. It
+    /// must not be awaiting acceptance itself. If every remaining member awaits acceptance, all are
+    /// allowed, to avoid a deadlock.
     pub fn may_accept(&self, id: &NodeId) -> bool {
         let is_accepted = |member: &Member| member.unaccepted.is_none();
         self.member(id).is_some_and(is_accepted) || !self.current().any(is_accepted)
@@ -83,7 +85,7 @@ impl Roster {
         came.into_iter()
     }
 
-    /// Recomputes which members are unaccepted.
+    /// Recomputes which members await acceptance because an invitation's use limit was exceeded.
     pub(super) fn update_acceptance(&mut self) {
         let found = self.find_unaccepted();
         let altered: Vec<_> = self
@@ -234,8 +236,8 @@ mod tests {
         assert_eq!(unaccepted(&a), [4]);
     }
 
-    /// A member admits a node and issues an invitation before anyone can know that it is
-    /// unaccepted.
+    /// A member that joined beyond the use limit admits a node and issues an invitation. The nodes
+    /// that join through it must await acceptance too.
     #[test]
     fn unaccepted_status_is_transitive() {
         let mut a = founder_replica();
@@ -317,14 +319,14 @@ mod tests {
             admit(&mut a, n, 1, Some(OTHER), 1000 + u64::from(n));
         }
         assert_eq!(unaccepted(&a), [] as [u8; 0]);
-        // The record comes later than the admissions.
+        // The invitation's record, which holds the use limit, arrives after the admissions.
         invite(&mut a, 1, OTHER, 2);
         assert_eq!(unaccepted(&a), [5]);
     }
 
     proptest! {
-        /// Regardless of delivery order, nodes find the same members unaccepted: as many as exceed
-        /// the use limit.
+        /// Every delivery order must mark the same members as unaccepted. Their number equals the
+        /// number of uses beyond the limit.
         #[test]
         fn unaccepted_set_is_independent_of_delivery_order(
             times in prop::collection::vec(100..105u64, 1..8),

@@ -20,8 +20,9 @@ impl Member {
     /// record has a removal. The membership status is computed later from all records
     /// ([`removal`]).
     pub(super) fn read(id: NodeId, document: &Document) -> Option<Self> {
-        // An admission that survives only in an equivocation proof still provides the name and
-        // addresses.
+        // If the admitting node equivocated (signed two changes with one sequence number), the
+        // admission may survive only as a quote in the proof of that. The quote still provides the
+        // name and addresses.
         let value = |field: &str| {
             document
                 .value(field)
@@ -87,7 +88,8 @@ impl Member {
     }
 }
 
-/// Returns a member's sealing key. Only values written by the member itself count.
+/// Returns the public key that a member published for receiving encrypted secrets. Only values
+/// written by the member itself count.
 fn sealing_key(id: NodeId, document: &Document) -> Option<SealingId> {
     let own = document.siblings(SEALING).filter(|change| change.dot.writer.node == id);
     let key = |text: &str| text.split_once('.')?.0.parse().ok();

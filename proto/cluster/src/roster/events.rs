@@ -19,7 +19,7 @@ pub enum RosterEvent {
     DataCenterRenamed(String),
     /// A node joined beyond an invitation's use limit, or through a member that did.
     Unaccepted(Member),
-    /// A previously unaccepted node was accepted.
+    /// A node that joined beyond an invitation's use limit was accepted, and can now admit others.
     Accepted(Member),
 }
 

@@ -24,8 +24,8 @@ impl HostKey {
         Some(Self(BASE64.decode(key.as_bytes()).ok()?.strip_prefix(PREFIX)?.try_into().ok()?))
     }
 
-    /// Returns the edit that publishes this key. `number` makes the value differ even if another
-    /// member wrote the same key there.
+    /// Returns the edit that publishes this key. `nonce` is appended to the value, so that the
+    /// write is not skipped as a no-op if another member already wrote the same key to this field.
     pub fn publish_edit(self, number: u32) -> Edit {
         let field = FIELD.parse().expect("a word is the name of a field");
         Edit { set: [(field, format!("{self} {number}").into())].into(), ..Edit::default() }

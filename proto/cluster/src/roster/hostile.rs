@@ -46,8 +46,9 @@ fn admission_cannot_be_overwritten() {
     assert_eq!(claims(&honest), before);
 }
 
-/// A member must not regain removal number 1 by replacing its first removal with a backdated one of
-/// another number.
+/// Each member numbers its removal votes, and only the first few numbers remove a node without a
+/// second vote. A member must not be able to reuse number 1 by replacing its first vote with a
+/// backdated one of another number.
 #[test]
 fn removal_number_stays_used() {
     let mut honest = fleet(4);
@@ -83,7 +84,7 @@ fn equivocation_does_not_undo_admission_or_removal() {
         let written = proof.into_iter().map(|(path, edit)| write(&mut witness, &path, edit, 60));
         let written: Vec<SignedChange> = written.collect();
 
-        // This node never held the first change.
+        // This replica receives the proof and the conflicting change, but not the original change.
         let mut late = fleet(3);
         for change in written.iter().chain([&conflicting]) {
             merge(&mut late, SignedChange::verify(change.bytes()).unwrap());
@@ -100,7 +101,7 @@ fn equivocation_does_not_undo_admission_or_removal() {
         }
         assert_eq!(witness.content_fingerprint(), late.content_fingerprint());
         assert!(late.merge(first, false, NOW).testimony.is_empty(), "it is said once");
-        // The same proof is invalid in another member's record.
+        // The equivocation proof must be rejected when written to another member's record.
         for change in written {
             let set = change.set.clone().into_iter().collect();
             let edit = Edit { set, ..Edit::default() };
@@ -109,7 +110,8 @@ fn equivocation_does_not_undo_admission_or_removal() {
     }
 }
 
-/// Returns an equivocating change of node 2 that wins over `first` on all nodes.
+/// Returns a change by node 2 that has the same sequence number as `first` and wins over it on all
+/// nodes.
 fn conflicting_change(first: &SignedChange) -> SignedChange {
     let other = |n| write(&mut replica(2), &"x".parse().unwrap(), edit([("n", json!(n))]), 50);
     (0..).map(other).find(|conflicting| conflicting.hash() < first.hash()).unwrap()

@@ -11,7 +11,7 @@ use super::Roster;
 use super::records::edit;
 use crate::invitation::{Invitation, Terms};
 
-/// The fields of the record.
+/// Field names in an invitation's record.
 const TERMS: &str = "terms";
 const SIGNATURE: &str = "signature";
 const REVOKED: &str = "revoked";

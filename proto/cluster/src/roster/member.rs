@@ -19,8 +19,8 @@ pub const SEEN_MAX: usize = 2;
 /// Maximum number of earlier invitations remembered for a node that leaves and rejoins.
 pub const USED_MAX: usize = 16;
 
-/// The requester shown for a removal by replacement. The change's own actor only names whose
-/// invitation was used.
+/// The requester shown when a node was removed because a joining node replaced it. The change's own
+/// actor is not shown, because it only names the issuer of the invitation.
 const REPLACED_BY: &str = "join --replace";
 
 /// The value of [`Actor::via`](peerage_crdt::Actor::via) for changes caused by a join.
@@ -70,8 +70,8 @@ pub enum MembershipState {
 pub struct Removal {
     pub(super) dot: Dot,
     pub(super) stamp: Stamp,
-    /// The 1-based ordinal that the writer gave this removal. If it wrote several for the same
-    /// node, each number counts as used.
+    /// The writer's running number for this removal vote, starting at 1. A set, because a writer
+    /// can vote several times against the same node, and each number then counts as used.
     pub(super) numbers: BTreeSet<u64>,
     /// Who requested the removal.
     pub asked: MembershipStamp,
@@ -80,14 +80,14 @@ pub struct Removal {
 /// Why a member cannot admit nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unaccepted {
-    /// Its invitation's use limit had already been reached.
+    /// The member joined with an invitation whose use limit had already been reached.
     Beyond {
         /// The invitation.
         invite: InviteId,
         /// The invitation's use limit.
         uses: u32,
     },
-    /// It was admitted or invited by this member, which is itself unaccepted.
+    /// The member was admitted or invited by the given node, which itself awaits acceptance.
     Through(NodeId),
 }
 
@@ -109,7 +109,7 @@ pub struct Member {
     /// [`SEEN_MAX`]. They are tried last, because they may be NAT mappings. Only the next admission
     /// replaces them.
     pub seen: Vec<SocketAddr>,
-    /// The public key to which secrets are wrapped for this member, once it has published one.
+    /// The public key used to encrypt secret keys for this member, once it has published one.
     pub sealing: Option<SealingId>,
     /// The SSH host key, once the member has published one.
     pub host_key: Option<HostKey>,
@@ -118,27 +118,30 @@ pub struct Member {
     /// Start of the uninterrupted membership. Readmitting a current member, such as after a crash,
     /// does not reset it. Decides which node used an invitation first.
     pub since: Hlc,
-    /// Start of the claim to its name. The earliest claim wins a name conflict.
+    /// The time since which the member has claimed its name. The earliest claim wins a name
+    /// conflict.
     pub claim: Hlc,
-    /// The claim from its own record, which may be later than the one inherited from a replaced
-    /// member.
+    /// The start of the name claim according to the member's own record. A member that replaced
+    /// another can inherit an earlier claim.
     pub(super) own_claim: Hlc,
     /// The member that this one replaced.
     pub(super) replaces: Option<NodeId>,
-    /// The node that admitted it; itself for the founder.
+    /// The node that admitted this member. The cluster's founder admits itself.
     pub admitted_by: NodeId,
     /// The admitting change, or `None` if it has not arrived yet.
     pub(super) admission: Option<Dot>,
-    /// The invitation that admitted it; none for the founder.
+    /// The invitation that this member joined with. `None` for the cluster's founder.
     pub invite: Option<InviteId>,
-    /// The invitations of earlier memberships, each with its start time. They stay used. The latest
-    /// [`USED_MAX`] are kept.
+    /// The invitations that the node used for earlier memberships, each with that membership's
+    /// start time. They still count against the invitations' use limits. The latest [`USED_MAX`]
+    /// are kept.
     pub(super) used: Vec<(InviteId, Hlc)>,
     /// Who accepted the member after it joined beyond its invitation's use limit.
     pub accepted: Option<MembershipStamp>,
     /// Why the member cannot admit nodes until it is accepted, or `None` if it can.
     pub unaccepted: Option<Unaccepted>,
-    /// The node's leave, or `None` if it has been readmitted since.
+    /// Who recorded that the node left, and when. `None` if it never left or has been readmitted
+    /// since.
     pub(super) left: Option<MembershipStamp>,
     /// The votes to remove the node, earliest first.
     pub removals: Vec<Removal>,
@@ -147,11 +150,12 @@ pub struct Member {
     pub(super) is_final: bool,
 }
 
-/// The field in which a member publishes its sealing key.
+/// The member record field that holds the member's public key for receiving encrypted secrets.
 pub(super) const SEALING: &str = "sealing";
 
-/// Returns the edit that publishes a member's sealing key in its own record. `number` makes the
-/// value differ even if another member, whose write does not count, wrote the same key there.
+/// Returns the edit that publishes a member's public encryption key in its own record. Only the
+/// member's own write counts. `nonce` is appended to the value, so that the write is not skipped as
+/// a no-op if another member already wrote the same key there.
 pub fn sealing_key_edit(key: SealingId, number: u32) -> Edit {
     let field = SEALING.parse().expect("a word is the name of a field");
     Edit { set: [(field, format!("{key}.{number}").into())].into(), ..Edit::default() }

@@ -70,7 +70,8 @@ pub fn filter_departure_proof(mut changes: Vec<SignedChange>, node: &NodeId) -> 
     changes
 }
 
-/// Returns the latest `most` admissions of current members that `node` wrote, oldest first.
+/// Returns the admissions of current members that `node` wrote, oldest first. Only the latest
+/// `limit` are returned.
 pub fn admissions_by(
     replica: &Replica,
     roster: &Roster,

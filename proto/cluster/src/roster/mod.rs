@@ -70,8 +70,8 @@ pub enum ResolveError {
     },
 }
 
-/// Returns the latest valid name in the cluster's record. An invalid name would break whatever
-/// embeds it, such as Join Information.
+/// Returns the latest valid name in the cluster's record. Invalid names are skipped because they
+/// would break the data that embeds the name, such as the Join Information given to new nodes.
 fn read_cluster_name(document: &Document) -> String {
     let names = document.siblings("name").filter_map(|change| change.set.get("name")?.as_str());
     names.filter_map(|name| datacenter_name(name).ok()).last().unwrap_or_default()
@@ -170,7 +170,8 @@ impl Roster {
         self.members.get(id).map_or_else(|| id.short(), |member| member.name.clone())
     }
 
-    /// Returns the current member with this display name, or else one with this assigned name.
+    /// Returns the current member whose display name is `name`. Falls back to a member that was
+    /// assigned `name` but displays it with a conflict suffix.
     pub fn holder_of(&self, name: &str) -> Option<&Member> {
         let given = || self.current().find(|m| is_same_name(&m.given_name, name));
         self.current().find(|m| is_same_name(&m.name, name)).or_else(given)

@@ -39,11 +39,12 @@ use super::{Member, MembershipState, Removal, Roster, is_same_name};
 /// The key in an admission's value that names the replaced member.
 const REPLACES: &str = "replaces";
 
-/// Maximum length of a chain of replacements through which a claim is inherited.
+/// Maximum number of successive node replacements that are followed to find an inherited name
+/// claim.
 const SUCCESSION_MAX: usize = 64;
 
-/// The start times of a node's membership and name claim, or of its last ones if it is no longer a
-/// member.
+/// When a node's membership began and when it got its name. For a former member, the times refer to
+/// its last membership.
 #[derive(Debug, Clone)]
 pub(super) struct MemberTenure<'d> {
     /// The admitting change.
@@ -54,13 +55,13 @@ pub(super) struct MemberTenure<'d> {
     pub(super) admitted: Stamp,
     pub(super) since: Hlc,
     pub(super) claim: Hlc,
-    /// The node's leave, or `None` if it has been readmitted since.
+    /// The change in which the node left. `None` if it never left or has been readmitted since.
     pub(super) left: Option<&'d SignedChange>,
 }
 
 impl<'d> MemberTenure<'d> {
-    /// Reads the tenure from the record of a node whose assigned name is `given`. Returns `None` if
-    /// it was never admitted.
+    /// Reads the membership and name times from a node's record. `assigned_name` is the node's
+    /// current assigned name. Returns `None` if the node was never admitted.
     pub(super) fn read(id: NodeId, document: &'d Document, given: &str) -> Option<Self> {
         let is_own = |change: &&SignedChange| change.dot.writer.node == id;
         let first = changes_setting(document, ADMITTED)
@@ -109,8 +110,8 @@ pub(super) fn is_founding(admission: &SignedChange) -> bool {
     at_ms.map(founded) == Some(admission.datacenter)
 }
 
-/// Returns the changes that set `field`, earliest first: its siblings, and those quoted in
-/// equivocation proofs.
+/// Returns the changes that set `field`, earliest first. Includes all concurrent values of the
+/// field, and changes that are only quoted in proofs of equivocation.
 pub(super) fn changes_setting<'d>(
     document: &'d Document,
     field: &'static str,
@@ -234,7 +235,9 @@ mod tests {
         Roster::of(replica).holder_of(name).map(|member| member.id)
     }
 
-    /// A joiner's first response is lost, and the next seed does not know of its admission.
+    /// A node is admitted twice, because the first response was lost and the next member it
+    /// contacted did not know of the admission. The earlier admission must decide the name
+    /// conflict.
     #[test]
     fn duplicate_admission_keeps_the_original_claim() {
         let (mut a, mut b, mut c) = (replica(1), replica(2), replica(9));
@@ -376,7 +379,7 @@ mod tests {
                 let knows = known.is_some();
 
                 let edit = match what {
-                    // A current member keeps its name.
+                    // A readmitted member keeps its name; a new one gets the name that it requests.
                     0 | 1 => {
                         let asks = if n == 5 { "db" } else { "web" };
                         let name = known.map_or(asks, |member| member.given_name.as_str());

@@ -33,7 +33,8 @@ pub fn invite_path(id: &InviteId) -> Path {
     format!("@invite/{id}").parse().expect("an id in hex is a well-formed part of a path")
 }
 
-/// Edits to the roster's records. Each doc names the path to write it to.
+/// Builders for edits to the roster's records. Each method's doc names the path that its edit must
+/// be written to.
 impl Roster {
     /// Returns the edit that creates a cluster, for [`datacenter_path`].
     pub fn create_cluster_edit(name: &str, at_ms: u64) -> Edit {
@@ -59,7 +60,8 @@ impl Roster {
         if self.is_current(id) {
             return edit([addresses, (AGAIN, json!(at_ms))]);
         }
-        // The time makes two admissions by one invitation differ, so that both are written.
+        // Including the time makes a second admission with the same invitation differ from the
+        // first, so it is not skipped as a no-op.
         let mut admitted = json!({"invite": invite, "at_ms": at_ms});
         let used = self.member(id).map(Member::invite_history).unwrap_or_default();
         if !used.is_empty() {

@@ -70,7 +70,8 @@ impl Removal {
         removals
     }
 
-    /// Returns (voter, number) for each of this vote's numbers that suffices on its own.
+    /// Returns (voter, vote number) for each number of this vote that is at most [`ALONE_MAX`].
+    /// Such a vote removes a node without a second voter.
     fn solo_numbers(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.numbers.range(1..=ALONE_MAX).map(|number| (self.asked.by, *number))
     }
@@ -112,8 +113,8 @@ impl Member {
         matches!(self.standing, MembershipState::Removed(_)) && !self.is_final
     }
 
-    /// Returns the sole voter, unless that is the node itself. Other nodes may know of more
-    /// removals by that member.
+    /// Returns the voter if exactly one node, other than this member itself, voted for the removal.
+    /// Other nodes may know of more removals by that voter.
     pub fn removed_alone_by(&self) -> Option<NodeId> {
         match &self.removals[..] {
             [removal] if removal.asked.by != self.id => Some(removal.asked.by),
@@ -132,7 +133,8 @@ impl Roster {
     /// [`member_path`]. Also seconds a pending removal.
     pub fn removal(&self, by: NodeId, at_ms: u64) -> Edit {
         let earlier = self.all().filter(|member| member.has_removal_vote_from(&by)).count();
-        // The time makes two members' votes differ, so that both are written.
+        // Including the time makes a second member's vote differ from the first, so it is not
+        // skipped as a no-op.
         edit([(REMOVED, json!({"number": earlier + 1, "at_ms": at_ms}))])
     }
 
@@ -255,8 +257,8 @@ mod tests {
         assert!(Roster::of(&a).events_since(&before).iter().any(removed));
     }
 
-    /// A compromised member gives every removal number 1, and backdates each to before the previous
-    /// one.
+    /// A compromised member labels each of its removal votes as its first, and backdates each to
+    /// before the previous one. The removed nodes must still be able to refute.
     #[test]
     fn reused_removal_numbers_can_be_refuted() {
         let mut a = fleet(6);
@@ -293,7 +295,7 @@ mod tests {
         let now = Now { mono: Duration::ZERO, wall_ms: 300 };
         let _ = a.write(&path, Edit { unset, ..Edit::default() }, actor, 1, now);
         assert_eq!(current(&a), [1, 5, 6]);
-        // Nor can it be overwritten.
+        // Overwriting the refutation must not erase it either.
         write(&mut a, &path, Roster::refute_edit(400), 400);
         remove(&mut a, 5, 1, 500);
         assert_eq!(current(&a), [1, 5, 6]);
@@ -332,9 +334,9 @@ mod tests {
     }
 
     proptest! {
-        /// Two members remove nodes that refute, and one member sometimes misnumbers its votes. All
-        /// delivery orders converge. A removal under an honest member's first numbers, or by both
-        /// members, holds in every view that contains it.
+        /// Two members vote to remove nodes that refute, and one of the two sometimes reuses vote
+        /// numbers. Every delivery order must give the same roster. A removal must never be undone
+        /// if it is among the honest member's first [`ALONE_MAX`], or if both members voted for it.
         #[test]
         fn removals_converge_and_final_ones_persist(
             steps in prop::collection::vec((0..3u8, 3..11u8, any::<bool>()), 1..30),

@@ -64,7 +64,8 @@ pub(super) fn write(replica: &mut Replica, path: &Path, edit: Edit, wall_ms: u64
     written.change.expect("says something new")
 }
 
-/// Writes as node `n`, with this replica's records as its causal context.
+/// Writes an edit signed by `node`, which first receives this replica's member and invitation
+/// records. Merges the change into `replica`.
 pub(super) fn write_as(
     replica: &mut Replica,
     n: u8,
@@ -83,7 +84,8 @@ pub(super) fn write_as(
     }
     let actor = Actor { who: "root".into(), via: "test".into() };
     let now = Now { mono: Duration::ZERO, wall_ms };
-    // Each write uses a new incarnation, so that sequence numbers do not collide.
+    // Each write uses a new writer incarnation (a separate run of sequence numbers), so that
+    // sequence numbers do not collide.
     let incarnation = u64::from(n) << 32 | wall_ms;
     let (written, _) = own.write(path, edit, actor, incarnation, now).expect("within the bounds");
     let change = written.change.expect("says something new");

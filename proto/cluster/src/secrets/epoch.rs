@@ -12,11 +12,11 @@ use serde_json::Value;
 
 use crate::roster::{Member, Roster};
 
-/// The field with the number of ended memberships that the epoch's creator knew of.
+/// The epoch record field that counts the leaves and removals known to the epoch's creator.
 const ENDED: &str = "ended";
 
-/// Number of epochs above which only those in use by a value are considered, because a member can
-/// create any number.
+/// If there are more key epochs than this, only those that encrypt a stored value are considered.
+/// This bounds the work, because a member can create any number of epochs.
 const EPOCH_FILTER_THRESHOLD: usize = 16;
 
 /// Counts ended memberships, including those of nodes that rejoined. The count never decreases.
@@ -37,8 +37,9 @@ struct Epoch<'r> {
 }
 
 impl Epoch<'_> {
-    /// Returns the ever-admitted nodes that may have the key: those it was wrapped for, and those
-    /// that wrapped it. All retained history counts, so a node cannot hide by overwriting a change.
+    /// Returns the current and former members that might know the epoch's key: those it was
+    /// encrypted for, and those that encrypted it. The record's whole retained history is searched,
+    /// so a node cannot hide by overwriting a change.
     fn holders(&self, roster: &Roster) -> BTreeSet<NodeId> {
         let changes = || self.document.history().map(|(change, _)| change);
         let named = changes().flat_map(|change| change.set.keys());
@@ -74,13 +75,14 @@ fn epochs(replica: &Replica) -> impl Iterator<Item = Epoch<'_>> {
     })
 }
 
-/// Whether a node may receive epoch keys: it is a current member and not unaccepted.
+/// Whether a node is allowed to receive epoch keys: it is a current member, and is not awaiting
+/// acceptance after joining beyond an invitation's use limit.
 fn is_trusted(roster: &Roster, node: &NodeId) -> bool {
     let is_accepted = |member: &Member| roster.why_unaccepted(member).is_none();
     roster.member(node).is_some_and(|member| member.is_current() && is_accepted(member))
 }
 
-/// Seals values, creating a new epoch if necessary.
+/// Encrypts secret values. Creates a new key epoch if no existing key is safe to use.
 pub struct Sealer<'r> {
     replica: &'r Replica,
     roster: &'r Roster,
@@ -94,7 +96,7 @@ impl<'r> Sealer<'r> {
         Self { replica, roster, key: None, made: None }
     }
 
-    /// Seals a value.
+    /// Encrypts `value` and binds it to `path` and `field`.
     pub fn seal(
         &mut self,
         path: &Path,
@@ -220,7 +222,8 @@ pub fn missing_keys(replica: &Replica, roster: &Roster) -> Vec<(Wrap, BTreeSet<N
     missing
 }
 
-/// A pending key wrap. Wrapping is slow, so it runs without access to the replica.
+/// A job that encrypts (wraps) an epoch key for one member. Wrapping is slow, so the job holds its
+/// inputs and runs without access to the replica.
 #[derive(Debug)]
 pub struct KeyWrapJob {
     datacenter: DataCenterId,
@@ -284,8 +287,8 @@ pub struct SecretExposure {
     pub path: Path,
     /// The field.
     pub field: Field,
-    /// The former members that could read it. Empty if the problem is that no member can decrypt
-    /// it.
+    /// The former members that could read the secret. Empty if the secret is listed because no
+    /// member can decrypt it.
     pub to: Vec<NodeId>,
 }
 
@@ -299,7 +302,7 @@ pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure
     };
     let epochs: BTreeMap<_, _> = epochs(replica).map(gone).collect();
     let mut exposed = Vec::new();
-    // The settings, and the users' TOTP keys.
+    // Secrets are stored in the settings and in user records (TOTP keys).
     for (path, document) in replica.documents("").chain(replica.documents("@access/user/")) {
         for (field, value, _) in document.fields() {
             let Some(id) = epoch_of(value) else { continue };

@@ -79,7 +79,7 @@ impl Fleet {
         written.into_iter().filter_map(|written| written.change).collect()
     }
 
-    /// Returns the edits that set a password on node `n`.
+    /// Returns the edits that set an encrypted password, as written by the given node.
     fn seal_edits(&self, n: u8, password: &str) -> Vec<(Path, Edit)> {
         let (replica, (path, field)) = (self.on(n), secret_location());
         let roster = Roster::of(replica);
@@ -255,8 +255,8 @@ fn corrupt_wrapped_key_does_not_hide_the_valid_one() {
     assert_eq!(repairs[0].1.unset, [key].into());
 }
 
-/// A member may have erased its traces from an epoch, so the count of ended memberships alone must
-/// force a rotation.
+/// A removed member could have erased the evidence that it held an epoch's key. Any removal must
+/// therefore force a new key.
 #[test]
 fn epoch_older_than_last_removal_is_not_reused() {
     let mut fleet = Fleet::of(3);
@@ -293,7 +293,7 @@ fn interrupted_rotation_completes_when_rest_arrives() {
             half == Ok(json!("old")) || half == Err(DecryptError::NoKey(Vec::new())),
             "{half:?}"
         );
-        // It can still write in the meantime.
+        // Node 2 can still write a secret while it has received only one of the two changes.
         let meanwhile = fleet.seal_edits(2, "meanwhile");
         assert!(!meanwhile.is_empty());
         let _ = fleet.0[1].merge(changes.remove(0), false, now());

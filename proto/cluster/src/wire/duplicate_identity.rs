@@ -26,14 +26,15 @@ pub struct DuplicateIdentityProof {
 }
 
 impl DuplicateIdentityProof {
-    /// Signs a proof from the run `own` to the run `other`.
+    /// Signs a proof that the agent process `own` is running, addressed to the agent process
+    /// `other`.
     pub fn sign(key: &Keypair, own: BootId, other: BootId) -> Self {
         let signature = ByteArray::new(key.sign(Domain::Twin, &codec::encode(&(own, other))));
         Self { own, signature }
     }
 
-    /// Whether this proves to the run `own` of `node` that an earlier-started agent with its key is
-    /// still alive.
+    /// Whether this proof shows that another agent with the key of `node` started earlier and is
+    /// still running. `own` identifies the agent process that received the proof.
     pub fn proves_earlier_duplicate(&self, node: NodeId, own: BootId) -> bool {
         let payload = codec::encode(&(self.own, own));
         self.own < own && node.verify(Domain::Twin, &payload, &self.signature).is_ok()
@@ -72,7 +73,8 @@ mod tests {
             !DuplicateIdentityProof::sign(&other, start(6, 5), own)
                 .proves_earlier_duplicate(node, own)
         );
-        // Anyone can ask a node to sign a proof for any boot ID, including its own.
+        // Any peer can get a node to sign a proof addressed to the node itself, so such a proof
+        // must not count.
         assert!(!DuplicateIdentityProof::sign(&key, own, own).proves_earlier_duplicate(node, own));
         assert!(
             !DuplicateIdentityProof::sign(&key, start(8, 1), own)

@@ -72,7 +72,7 @@ impl<'a> RelayMessage<'a> {
         match *kind {
             CARRY => Ok(Self::Carry { to: node, packet }),
             CARRIED => Ok(Self::Carried { from: node, packet }),
-            // A newer version may add to this message; this version ignores that.
+            // Trailing bytes are ignored, so that a newer version can extend this message.
             CANNOT => Ok(Self::Cannot { to: node }),
             newer => Err(DecodeError::Unknown(format!("relay message {newer}"))),
         }

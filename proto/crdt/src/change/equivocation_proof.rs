@@ -16,11 +16,12 @@ use crate::path::Path;
 /// The field that quotes another change to the same record, encoded as base64.
 pub(crate) const QUOTED_FIELD: &str = "quoted";
 
-/// The field that proves that the record's member equivocated: two signed heads, encoded as base64.
+/// The member record field that proves that the member signed two changes with the same dot. It
+/// holds the signed heads of both changes, encoded as base64.
 pub(crate) const EQUIVOCATION_FIELD: &str = "twice";
 
 impl SignedChange {
-    /// Returns the field value that quotes this change.
+    /// Returns this change encoded as base64, for embedding in another change as evidence.
     pub(crate) fn quotation(&self) -> Value {
         BASE64_NOPAD.encode(&self.encoded()).into()
     }

@@ -19,7 +19,7 @@ use crate::vector::Dot;
 /// batch.
 pub(crate) const SIGNATURE_BATCH_MAX: usize = 64;
 
-/// Maximum length of an audit path, in hashes and (below) in bytes.
+/// Maximum length of a Merkle audit path, in hashes.
 const DEPTH_MAX: usize = SIGNATURE_BATCH_MAX.ilog2() as usize;
 pub(super) const PATH_BYTES_MAX: usize = 32 * DEPTH_MAX;
 
@@ -33,7 +33,8 @@ pub(super) type Hash = [u8; 32];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Signature {
     bytes: [u8; SIGNATURE_LEN],
-    /// `None` if the change was signed on its own.
+    /// The Merkle proof that the change belongs to the signed batch. `None` if the change was
+    /// signed on its own.
     inclusion: Option<Box<InclusionProof>>,
 }
 

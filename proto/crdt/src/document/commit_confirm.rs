@@ -1,5 +1,5 @@
-//! Trials (confirmed commits) in a document: the field values while they are pending and after they
-//! expire. See [`crate::change::PendingConfirm`].
+//! Trials (changes that revert unless confirmed) in a document: the field values while they are
+//! pending and after they expire. See [`crate::change::PendingConfirm`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +16,17 @@ use crate::vector::Dot;
 pub struct ActiveTrial<'d> {
     /// The change.
     pub change: &'d SignedChange,
-    /// The fields whose current value it determines.
+    /// The fields whose current value comes from this trial.
     pub fields: BTreeSet<&'d Field>,
 }
 
 /// How pending trials are treated when an earlier state of a document is reconstructed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrialMode {
-    /// As they were at that time. Used for viewing.
+    /// Trials that were pending at that time keep their values. Used for viewing history.
     AsThen,
-    /// As if they had expired. Used for rollback, which must not make an unconfirmed value
-    /// permanent.
+    /// Pending trials are treated as expired. Used for rollback, which must not make an unconfirmed
+    /// value permanent.
     Over,
 }
 
@@ -127,8 +127,9 @@ impl Document {
         fields.map(|field| (field.clone(), self.value(field.as_str()).cloned())).collect()
     }
 
-    /// Returns the value of a field once all trials have expired, which is the value that a new
-    /// trial reverts to. A permanent write takes precedence over a trial, as it will then.
+    /// Returns the value that a field will have once all trials (unconfirmed changes) have expired.
+    /// A new trial reverts to this value. A permanent write takes precedence over a concurrent
+    /// trial.
     pub(crate) fn permanent_value(&self, field: &Field) -> Option<&Value> {
         let siblings = self.fields.get(field)?.siblings().iter().rev();
         let mut open = siblings.filter(|change| self.hiding_removal(change).is_none());

@@ -11,14 +11,14 @@ use crate::sizes::Role;
 use crate::vector::{Dot, VersionVector};
 
 impl Document {
-    /// Trims the causal context of future writes, by dropping the dots that `held` covers and that
-    /// a covered change has superseded.
+    /// Shrinks the causal context that future writes must carry. `held` returns whether every
+    /// member has stored a change. A dot is dropped if every member has stored both that change and
+    /// one that supersedes it.
     ///
-    /// A write references what its writer saw, so that no member shows a superseded change as a
-    /// sibling. Every member has the covered changes or their successors, and so already treats
-    /// everything that they reference as superseded. The exception is a change that some member may
-    /// still store for another field: it must stay referenced, or a node would treat it as new
-    /// after reloading from disk.
+    /// A write lists the changes that it supersedes, so that no member reports them as conflicts.
+    /// That is unnecessary once all members know them to be superseded. The exception is a change
+    /// that a member might still store for another field: it must stay listed, or that member would
+    /// treat it as new after reloading from disk.
     pub(crate) fn trim_causal_context(&mut self, held: &impl Fn(&Dot) -> bool) {
         let rare = [&self.removals, &self.tombstones].map(|register| register.has_empty_context());
         if rare == [true; 2] && self.fields.values().all(Register::has_empty_context) {
@@ -85,8 +85,8 @@ impl Document {
         TombstoneView { document: self, touched }
     }
 
-    /// Drops a tombstone, along with the superseded changes that are not newer and that `held`
-    /// covers. Returns the dropped changes.
+    /// Drops a tombstone, together with the superseded changes that are not newer than it and that
+    /// every member has stored (`held`). Returns the dropped changes.
     pub(crate) fn drop_tombstone(
         &mut self,
         tombstone: &SignedChange,
@@ -131,7 +131,8 @@ pub(crate) struct TombstoneView<'d> {
 
 impl<'d> TombstoneView<'d> {
     /// Returns the tombstones older than `before_ms`, oldest first. If the document still exists,
-    /// its newest `keep` non-live changes are retained as history and excluded.
+    /// the newest `keep` of its tombstones and superseded changes stay as history and are not
+    /// returned.
     pub(crate) fn expired(&self, keep: usize, before_ms: u64) -> Vec<&'d SignedChange> {
         let silent = self.document.history.values().filter(|kept| kept.role() != Role::Live);
         let silent: Vec<&TrackedChange> = silent.collect();
@@ -141,8 +142,9 @@ impl<'d> TombstoneView<'d> {
         tombstones.take_while(|change| change.at.wall_ms() < before_ms).collect()
     }
 
-    /// Returns whether a tombstone can be dropped. Every member must have it and everything that it
-    /// references (`held`), and no stored change may conflict with it or reappear without it.
+    /// Returns whether a tombstone can be garbage-collected. Every member must have stored it and
+    /// the changes that it references (`held`). Also, no stored change must conflict with it or
+    /// become visible again without it.
     pub(crate) fn can_drop(&self, tombstone: &SignedChange, held: &impl Fn(&Dot) -> bool) -> bool {
         if !held(&tombstone.dot) || !tombstone.references().all(held) {
             return false;
@@ -161,7 +163,8 @@ impl<'d> TombstoneView<'d> {
         if !tombstone.unset.iter().filter(stands).all(is_alone) {
             return false;
         }
-        // A removal that stays must still be referenced by some change that has seen it.
+        // Keep this tombstone if it references an earlier removal that no live change references.
+        // Otherwise that removal would reappear as a conflict.
         let of_role = |role| document.history.values().filter(move |kept| kept.role() == role);
         let live = || of_role(Role::Live).map(|kept| &*kept.change);
         let others = of_role(Role::Tombstone).map(|kept| &*kept.change);

@@ -33,7 +33,8 @@ impl Document {
             return plan;
         }
         let mut restored = Self::default();
-        // An expired trial leaves no permanent write.
+        // Expired trials (unconfirmed changes that have reverted) are left out of the restored
+        // state.
         let (ended, permanent): (Vec<&SignedChange>, Vec<_>) =
             others.iter().partition(|change| self.is_expired_trial(change));
         let gone = [undone.clone(), ended].concat();
@@ -54,8 +55,8 @@ impl Document {
                 plan.lost.insert(field.clone());
                 continue;
             }
-            // A change that is neither a sibling nor superseded by an undone change must have been
-            // superseded by an evicted one.
+            // Restore a value only if its change is still current or was superseded by an undone
+            // change. Otherwise a change that has since been evicted must have overwritten it.
             let was_there = |dot: Dot| {
                 self.siblings(field.as_str()).any(|sibling| sibling.dot == dot)
                     || referenced_dots(&gone, field).any(|seen| seen.covers(&dot))
@@ -89,8 +90,8 @@ fn referenced_dots<'c>(
     changes.iter().filter_map(|change| change.based_on.get(field)).flatten()
 }
 
-/// Returns whether `change` has seen `dot` in `field`, or is itself that change and has not omitted
-/// the field's value.
+/// Returns whether `change` makes the write `dot` to `field` available or irrelevant: either it is
+/// that write and still has the value, or it supersedes that write.
 fn accounts_for(change: &SignedChange, field: &Field, dot: &Dot) -> bool {
     let seen = change.based_on.get(field).into_iter().flatten();
     (change.dot == *dot && change.omitted_fields().all(|left_out| left_out != field))

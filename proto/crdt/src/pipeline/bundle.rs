@@ -18,23 +18,25 @@ use peerage_types::identity::Keypair;
 use crate::change::{SIGNATURE_BATCH_MAX, sign_again};
 use crate::{SignedChange, terminates_record};
 
-/// Delay after a push, as a multiple of the mean commit time, and (below) its upper limit. The
-/// commit time reflects the host's load. After one second, peers would request the changes
-/// themselves.
+/// Delay between one push and the next, as a multiple of the mean commit time, which reflects the
+/// host's load. [`WAIT_MAX`] caps the delay, because after one second peers would request the
+/// changes themselves.
 const WAIT_COMMITS: u32 = 16;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// The multiple for local changes if the last push spanned several commits, which shows that
-/// batching pays off. Forwarded changes never wait this long, because they wait at every hop.
+/// Delay before the next push of local changes, as a multiple of the mean commit time, when the
+/// node is busy: its last push combined several commits, so batching pays off. Forwarded changes
+/// use a shorter delay, because they wait at every hop.
 const BUSY_WAIT_COMMITS: u32 = 48;
 
-/// Delay of a busy node per member that pushed in the meantime, in mean commit times; used if it
-/// gives a longer delay. The more members push, the more time each node spends on their pushes.
+/// Push delay of a busy node for each other member that is also pushing, as a multiple of the mean
+/// commit time. It applies if the total exceeds [`BUSY_WAIT_COMMITS`]. The delay grows because each
+/// node must process every member's pushes.
 const BUSY_WAIT_COMMITS_PER_NODE: u32 = 16;
 
-/// Per-member delay limit, and (below) the overall limit, for a busy node when more than twenty
-/// members push. These may exceed [`WAIT_MAX`]. With up to 32 members, each node then receives 40
-/// pushes per second.
+/// Upper limit on a busy node's push delay, per member that is pushing. With more than twenty such
+/// members the limit exceeds [`WAIT_MAX`], up to [`CROWD_WAIT_MAX`]. With up to 32 members, each
+/// node then receives 40 pushes per second.
 const CROWD_WAIT_PER_NODE: Duration = Duration::from_millis(25);
 const CROWD_WAIT_MAX: Duration = Duration::from_millis(800);
 
@@ -53,11 +55,12 @@ const BYTES_MAX: usize = 64 * 1024;
 pub struct PushBatcher {
     own: PushQueue,
     forwarded: PushQueue,
-    /// The members that have pushed since this node last pushed its own changes. Bounded by the
-    /// roster.
+    /// The members that have pushed to this node since it last pushed its own changes. The set
+    /// cannot grow beyond the cluster's size.
     active_peers: BTreeSet<NodeId>,
-    /// Number of members that pushed while this busy node's previous batch waited. They batch too,
-    /// so their next push may be a while away.
+    /// Number of members that pushed while this node's previous batch was waiting; 0 unless this
+    /// node is busy. They still count as active, because they batch too and so push only at
+    /// intervals.
     active_peers_before: usize,
     /// When the latest local change was added.
     last_write: Duration,
@@ -73,9 +76,9 @@ pub struct PushBatcher {
 #[derive(Debug, Default)]
 struct PushQueue {
     changes: Vec<SignedChange>,
-    /// Number of commits that the changes belong to.
+    /// Number of commits that the queued changes belong to.
     commits: usize,
-    /// Number of changes in the largest of these commits.
+    /// Number of changes in the largest queued commit.
     largest: usize,
     /// Total size of the changes.
     bytes: usize,
@@ -148,12 +151,14 @@ impl PushBatcher {
         own.into_iter().chain(self.forwarded.deadline(forwarded)).min()
     }
 
-    /// Returns how many other members pushed since the last batch, or while it waited.
+    /// Returns how many other members are pushing: those that pushed since this node's last batch,
+    /// or during the wait for that batch, whichever is more.
     fn active_peer_count(&self) -> u32 {
         self.active_peers.len().max(self.active_peers_before) as u32
     }
 
-    /// Returns how long a busy node delays its changes after its last push.
+    /// Returns the delay between pushes for a busy node, one whose last push combined several
+    /// commits.
     fn busy_delay(&self) -> Duration {
         let active_peers = self.active_peer_count();
         let commits = BUSY_WAIT_COMMITS.max(BUSY_WAIT_COMMITS_PER_NODE * active_peers);
@@ -223,8 +228,9 @@ mod tests {
         assert_eq!(bundle.due(), Some(Duration::ZERO), "it is full");
     }
 
-    /// Returns a batcher with a commit time of 1 ms that pushed `commits` commits at time 0. Then
-    /// `active_peers` members pushed, and the next local change was written at `at`.
+    /// Returns a batcher whose mean commit time is 1 ms. It pushed `commits` commits at time 0,
+    /// then received pushes from `active_peers` members, and has one local change queued at time
+    /// `at`.
     fn batcher_after_push(commits: usize, active_peers: u8, at: Duration) -> PushBatcher {
         let (mut bundle, changes, me) =
             (PushBatcher::default(), sample_changes(3), key().node_id());
@@ -248,8 +254,8 @@ mod tests {
         assert_eq!(due(2, 100), CROWD_WAIT_MAX);
     }
 
-    /// If the first commit after a batch were pushed alone whenever no peer's batch arrived in
-    /// between, the delay would restart from its minimum.
+    /// A busy node keeps its long push delay for one more batch even if no peer pushed in between.
+    /// Otherwise each pause between the peers' batches would reset the delay to its minimum.
     #[test]
     fn busy_node_batches_until_peers_are_quiet() {
         let (mut bundle, changes) = (batcher_after_push(2, 9, MS), sample_changes(2));
@@ -273,7 +279,8 @@ mod tests {
         assert_eq!([1, 20, 24, 100].map(due), [500, 500, 600, 800].map(|ms| ms * MS));
     }
 
-    /// A batch with a few changes too many would make every member verify a second signature.
+    /// A batch must be sent before it outgrows one signature. Otherwise every member would have to
+    /// verify a second signature for a few extra changes.
     #[test]
     fn full_batch_has_one_signature() {
         let mut bundle = batcher_after_push(2, 9, MS);
@@ -331,7 +338,7 @@ mod tests {
     #[test]
     fn batched_changes_keep_identity_and_share_a_signature() {
         let (mut bundle, mut changes) = (PushBatcher::default(), sample_changes(6));
-        // One signature can only cover consecutive sequence numbers.
+        // Leave a gap, because one signature can only cover consecutive sequence numbers.
         changes.remove(4);
         changes.iter().for_each(|change| bundle.add(key().node_id(), vec![change.clone()], 5 * MS));
         let sent = bundle.take(&key(), MS);

@@ -53,8 +53,8 @@ pub struct WritePipeline<R> {
     resyncs: VecDeque<PendingResync<R>>,
     /// The replica that replaces the current one when the resync commit in flight is durable.
     next: Option<Replica>,
-    /// The changes that were about to be notified when a commit failed. Set until the replica is
-    /// reloaded from disk.
+    /// The changes that watchers were about to be notified of when a commit failed. `Some` from the
+    /// failure until the replica is reloaded from disk.
     lost: Option<BTreeSet<Dot>>,
     /// Whether any commit has failed.
     has_failed: bool,
@@ -88,18 +88,19 @@ pub struct PostCommit<R> {
     /// The newly applied changes. The owner updates the views with them first, and notifies local
     /// watchers last.
     pub news: Vec<SignedChange>,
-    /// Trials that ended, to be reported to local watchers.
+    /// Trials (changes that revert unless confirmed) that have expired. Report them to local
+    /// watchers.
     pub ended: Vec<SignedChange>,
     /// Changes to push to peers.
     pub push: Vec<SignedChange>,
-    /// Changes to push to peers with a request for a receipt once they are durable there.
+    /// Changes to push to peers, asking each peer to send a receipt once it has stored them.
     pub ask: Vec<SignedChange>,
     /// The replies to send to the callers.
     pub replies: Vec<R>,
     /// Whether anything was written to disk.
     pub stored: bool,
-    /// Whether documents may have changed beyond those in `news`. If so, the owner rebuilds all
-    /// views.
+    /// Whether documents might have changed in ways that `news` does not list, as after a resync.
+    /// If so, the owner rebuilds all derived views.
     pub anew: bool,
 }
 
@@ -108,7 +109,8 @@ pub struct PostCommit<R> {
 pub struct AcceptedWrite {
     /// The result for each document, in the order of the edits.
     pub written: Vec<EditOutcome>,
-    /// The changes for which peers are asked for receipts, if receipts were requested.
+    /// The dots of the changes whose storage peers are asked to confirm. Empty if the write did not
+    /// request receipts.
     pub asked: BTreeSet<Dot>,
 }
 
@@ -159,7 +161,7 @@ impl<R> WritePipeline<R> {
         &self.replica
     }
 
-    /// Drains a push batch and returns the changes to push.
+    /// Drains the batcher and returns the changes to push to peers.
     pub fn drain_batch(&self, bundle: &mut PushBatcher, now: Duration) -> Vec<SignedChange> {
         bundle.take(&self.replica.key, now)
     }
@@ -169,8 +171,8 @@ impl<R> WritePipeline<R> {
         self.committing.as_ref().map(|(commit, _)| &**commit)
     }
 
-    /// Returns how many more replies the next commit can take. Callers must wait while this is 0,
-    /// which it also is during a resync.
+    /// Returns how many more requests the next commit can take. Callers must wait while this is 0.
+    /// It is always 0 during a resync.
     pub fn remaining_capacity(&self) -> usize {
         if !self.resyncs.is_empty() || self.next.is_some() {
             return 0;
@@ -203,7 +205,8 @@ impl<R> WritePipeline<R> {
         for (written, fields) in written.iter().zip(&touched) {
             match &written.change {
                 Some(change) => drop(asked.insert(change.dot)),
-                // Peers may lack the earlier changes that set the same values.
+                // The edit changed nothing. Push the earlier changes that set these values again,
+                // because peers might not have them yet.
                 None => {
                     let existing = changes_setting(&self.replica, &written.path, fields);
                     asked.extend(existing.keys());
@@ -374,9 +377,9 @@ impl<R> WritePipeline<R> {
         Some(PipelineAction::Commit(commit))
     }
 
-    /// Takes the notifications that need not wait for the local disk, from the commit in flight or
-    /// else the next one. These are standalone settings changes that are already durable on another
-    /// node.
+    /// Takes the changes that watchers can be notified of before the local commit finishes:
+    /// single-document settings changes that are already durable on another node. They come from
+    /// the commit in flight, or from the next commit if none is running.
     ///
     /// If the commit fails, the changes are notified a second time when they arrive again, and
     /// early notification is disabled from then on.
@@ -444,11 +447,11 @@ impl<R> WritePipeline<R> {
         failed.replies.into_iter().chain(gathered.replies).chain(resync).collect()
     }
 
-    /// Continues from the state on disk after a failed commit. Returns the stored changes that were
-    /// never notified, for the owner to notify now.
+    /// Replaces the replica with one reloaded from disk after a failed commit. Returns the stored
+    /// changes that watchers were never notified of, for the caller to notify now.
     ///
-    /// The process writes under a new incarnation from here on, because the failed commit may have
-    /// reached the disk after all.
+    /// The process writes under a new incarnation from here on, because the failed commit might
+    /// have reached the disk after all.
     pub fn reloaded(&mut self, replica: Replica) -> Vec<SignedChange> {
         let before = mem::replace(&mut self.replica, replica);
         let unnotified = self.lost.take().unwrap_or_default();

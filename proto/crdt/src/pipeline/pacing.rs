@@ -7,21 +7,23 @@
 
 use std::time::Duration;
 
-/// How long remote changes may stay in memory only. They are already durable on their writers.
+/// How long a commit that contains only changes from peers is delayed. The delay is safe because
+/// those changes are already durable on the nodes that wrote them.
 const MERGES_WAIT: Duration = Duration::from_millis(10);
 
-/// The same delay for a node that is itself writing, whose next write will probably commit them.
+/// How long a commit that contains only changes from peers is delayed while this node is itself
+/// writing. Its next write will probably commit them at no extra cost.
 const MERGES_WAIT_FOR_WRITE: Duration = Duration::from_millis(50);
 
 /// A node counts as writing if two commits with local writes finished within this window.
 const WRITING_WINDOW: Duration = Duration::from_millis(250);
 
-/// Maximum number of queued pushes for which the longer delay applies. A peer may have only 16
-/// pushes waiting for a commit, so a long delay would stall a peer that pushes often.
+/// Maximum number of queued pushes for which [`MERGES_WAIT_FOR_WRITE`] applies. A peer is limited
+/// to 16 pushes that await a commit, so a long delay would stall a peer that pushes often.
 const PUSHES_WAITING_MAX: usize = 8;
 
-/// How long a write waits for other writers, as a multiple of the last commit's duration, and
-/// (below) its upper limit.
+/// How long a write waits for concurrent writes to share its commit, as a multiple of the last
+/// commit's duration. [`WRITERS_WAIT_MAX`] caps the wait.
 const WRITERS_WAIT_COMMITS: u32 = 3;
 const WRITERS_WAIT_MAX: Duration = Duration::from_millis(10);
 
@@ -37,7 +39,8 @@ pub struct Pacing {
     is_urgent: bool,
     /// The number of writes in the commit in flight, and its start time.
     running: (usize, Duration),
-    /// The number of writers expected, and the deadline for them.
+    /// The number of local writes that the next commit waits for, and the time at which it stops
+    /// waiting.
     expected: (usize, Duration),
     /// When the last two commits with local writes finished, oldest first.
     written: [Option<Duration>; 2],

@@ -278,8 +278,8 @@ fn peers() -> ([Replica; 2], Vec<SignedChange>) {
 /// A reply to a caller, with the changes that must be durable before it is sent.
 #[derive(Debug)]
 enum Reply {
-    /// A request was applied while the replica held the changes `upon`, and produced the changes
-    /// `wrote`.
+    /// The reply to a write or merge. `upon` lists the changes that the replica held when it
+    /// applied the request, and `wrote` the changes that the request produced.
     Decided { upon: BTreeSet<Dot>, wrote: BTreeSet<Dot> },
     /// A read saw these local writes.
     Showed(BTreeSet<Dot>),
@@ -426,7 +426,7 @@ impl PipelineHarness {
         }
     }
 
-    /// Finishes all pending work.
+    /// Runs the pipeline until all commits and notifications have finished.
     fn drain(&mut self) {
         for input in [Input::Committed, Input::Wait] {
             self.handle(input, &[], &[]);

@@ -29,7 +29,7 @@ const REVOKED_SESSIONS_MAX: usize = 1024;
 /// Minimum length of an ID prefix. Shorter input is treated as a name.
 const ID_PREFIX_MIN: usize = 8;
 
-/// The fields of a role's record.
+/// Field names in a role's record.
 const NAME: &str = "name";
 const COMMENT: &str = "comment";
 const REMOVED: &str = "removed";
@@ -45,11 +45,13 @@ pub struct CustomRole {
     pub name: Name,
     /// An administrator's comment.
     pub comment: Option<String>,
-    /// The verbs that all concurrent writes agree on. Used by allow rules.
+    /// The privileges that every concurrent write of the role includes. A grant of the role allows
+    /// only these.
     pub sure: Verbs,
-    /// The verbs in any concurrent write. Used by deny rules.
+    /// The privileges that any concurrent write of the role includes. A deny rule for the role
+    /// denies all of these.
     pub maybe: Verbs,
-    /// Whether it was removed.
+    /// Whether the role was removed.
     pub removed: bool,
 }
 
@@ -135,8 +137,8 @@ impl Access {
         Self::default().with_changes(replica, replica.documents(ROOT).map(|(path, _)| path))
     }
 
-    /// Returns the configuration updated for changes at these paths. Equivalent to
-    /// [`of`](Self::of).
+    /// Returns a copy updated for the changes at these paths. The result is the same as a full
+    /// rebuild with [`of`](Self::of).
     pub fn with_changes<'p>(
         &self,
         replica: &Replica,
@@ -382,9 +384,10 @@ impl Access {
 
     /// Returns the default grants still in effect for a host's local users.
     ///
-    /// The first explicit grant on `/` to a rank permanently replaces its default, so revoking that
-    /// grant never restores rights. A grant on a narrower path only adds to the default, because
-    /// the right to grant there must not affect other paths.
+    /// Each class of local users ([`Rank`]) has one default. The first explicit grant on `/` to
+    /// that class replaces the default permanently, so revoking the grant never restores rights. A
+    /// grant on a narrower path only adds to the default, because permission to grant on one path
+    /// must not affect other paths.
     pub fn defaults_of(&self, host: NodeId) -> impl Iterator<Item = &'static Grant> {
         let names = move |grant: &Arc<Grant>, rank: Rank| match grant.to {
             Grantee::Local(of, on) => {
@@ -472,7 +475,8 @@ impl Access {
                 _ => return None,
             };
             let mut value_json = Record::of(document)?.value(name)?.clone();
-            // The node on which it was created is left unchanged.
+            // Take out the ID of the node on which the record was created, so that the replacement
+            // below does not change it.
             let made_on = value_json.as_object_mut()?.remove(MADE_ON);
             let text = value_json.to_string();
             // Plain text replacement is safe: 64 hex digits cannot match anything else.
@@ -487,8 +491,9 @@ impl Access {
         replica.documents(ROOT).filter_map(renamed).collect()
     }
 
-    /// Returns the deny rules that name a role, a group or one of its parent groups. These block
-    /// removal of the role or group, because users would assume that removing it lifts the rule.
+    /// Returns the deny rules that name a role, a group or one of its parent groups. A role or
+    /// group cannot be removed while it has such rules, because users would wrongly assume that
+    /// removing it lifts them.
     pub fn deny_rules_of(&self, subject: Subject) -> impl Iterator<Item = &Grant> {
         let groups = match subject {
             Subject::Group(id) => group_with_ancestors(&self.groups, id),

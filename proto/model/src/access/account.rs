@@ -17,7 +17,7 @@ pub const NESTING_MAX: usize = 8;
 /// Maximum length of a comment or email address, in characters.
 pub const COMMENT_CHARS_MAX: usize = 500;
 
-/// The fields of the records.
+/// Field names in user and group records.
 const NAME: &str = "name";
 const COMMENT: &str = "comment";
 const MAIL: &str = "mail";
@@ -29,8 +29,8 @@ const REMOVED: &str = "removed";
 /// Prefix of the group membership fields, one field per group.
 const IN: &str = "in:";
 
-/// The group memberships of a user or group. Allow rules use the undisputed ones; deny rules use
-/// all.
+/// The group memberships of a user or group. Concurrent writes can disagree on them: grants apply
+/// only through memberships that all writes agree on, while deny rules apply through any.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Groups {
     /// The groups that all concurrent writes agree on.
@@ -52,9 +52,9 @@ impl Groups {
         groups
     }
 
-    /// Returns these groups plus their ancestors. `sure` is followed up to [`NESTING_MAX`] levels.
-    /// `maybe` is followed without limit, because a partition may have produced a longer chain and
-    /// deny rules must cover all of it.
+    /// Returns these groups plus their ancestors. Undisputed memberships (`sure`) are followed up
+    /// to [`NESTING_MAX`] levels. Possible ones (`maybe`) are followed without limit, because
+    /// concurrent edits can produce a longer chain and deny rules must cover all of it.
     fn with_ancestors(&self, groups: &BTreeMap<GroupId, Arc<Group>>) -> Self {
         let is_there = |id: &GroupId| groups.get(id).is_some_and(|group| !group.removed);
         type Outer<'a> = &'a dyn Fn(&Group) -> BTreeSet<GroupId>;
@@ -100,14 +100,15 @@ pub struct Account {
     pub password_contested: bool,
     /// The TOTP second factor, or `None` if the password suffices.
     pub codes: Option<TotpState>,
-    /// Only sessions that carry this string are valid. It is regenerated to revoke all sessions; if
-    /// both sides of a partition do so, the sessions of both are revoked.
+    /// The session generation: a random string that each valid session must carry. Changing it
+    /// revokes all of the user's sessions. If both sides of a partition change it, the sessions of
+    /// both sides are revoked.
     pub generation: String,
     /// The direct group memberships.
     pub groups: Groups,
     /// The direct and inherited group memberships.
     pub all_groups: Groups,
-    /// Whether it was removed.
+    /// Whether the user was removed.
     pub removed: bool,
 }
 
@@ -149,7 +150,7 @@ pub struct Group {
     pub comment: Option<String>,
     /// The parent groups.
     pub groups: Groups,
-    /// Whether it was removed.
+    /// Whether the group was removed.
     pub removed: bool,
 }
 
@@ -207,7 +208,7 @@ pub(super) fn update_inherited_groups(
     }
 }
 
-/// Returns this group and all of its possible ancestors.
+/// Returns this group and all of its ancestors, including those that concurrent writes disagree on.
 pub(super) fn group_with_ancestors(
     groups: &BTreeMap<GroupId, Arc<Group>>,
     id: GroupId,
@@ -250,11 +251,12 @@ pub struct AccountUpdate {
     pub enabled: Option<bool>,
     /// The new password hash. An empty string removes the password.
     pub password: Option<String>,
-    /// The new [`Account::generation`].
+    /// The new session generation ([`Account::generation`]). Changing it revokes all of the user's
+    /// sessions.
     pub generation: Option<String>,
     /// The groups to join.
     pub enters: Vec<GroupId>,
-    /// The groups to leave. Joining takes precedence.
+    /// The groups to leave. A group that is also listed for joining is joined.
     pub quits: Vec<GroupId>,
 }
 

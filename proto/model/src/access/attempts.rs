@@ -38,13 +38,13 @@ pub struct TooManyAttempts {
 /// The key of a token bucket.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum AttemptKey {
-    /// A name, from a network.
+    /// Sign-in attempts for one user name from one network.
     Name(Source, String),
-    /// Any name, from a network.
+    /// All sign-in attempts from one network.
     Any(Source),
-    /// A signed-in user's own password.
+    /// A signed-in user's attempts to re-enter the password.
     Own(UserId),
-    /// A user's TOTP code, after the correct password.
+    /// A user's TOTP attempts after entering the correct password.
     Code(UserId),
 }
 

@@ -20,13 +20,13 @@ pub enum Caller {
     Forwarded(Forwarded),
 }
 
-/// A local process, identified by the kernel: either the peer of the socket, or the requester of
-/// the login link that opened the session.
+/// A local process, identified by the kernel. It either connected to the agent's Unix socket, or
+/// requested the login link that opened this web session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// The effective user id of the process that connected.
     pub uid: u32,
-    /// Its effective group id.
+    /// The effective group ID of the process.
     pub gid: u32,
     /// The user name, if the host can resolve it.
     pub user: Option<String>,
@@ -62,7 +62,7 @@ pub enum AuthMethod {
     Token(TokenId),
 }
 
-/// A call that a member vouches for and forwards.
+/// An API call that another member authenticated and forwarded to this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forwarded {
     /// The forwarding member.
@@ -86,7 +86,7 @@ pub enum OriginalCaller {
 pub struct Local {
     /// The user name on that host.
     pub name: String,
-    /// The user's rank on that host.
+    /// The user's privilege class on that host.
     pub rank: Rank,
 }
 

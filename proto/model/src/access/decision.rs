@@ -22,14 +22,15 @@ const GRANTORS_LISTED_MAX: usize = 3;
 /// The right to manage permissions.
 const MANAGE_ACCESS: Verb = Verb::modify(Area::Access);
 
-/// The rights on `/` that escalate to all others: managing permissions allows granting them to
-/// oneself, and inviting one's own host yields root on a member.
+/// The privileges on `/` from which a user can gain all others. Managing permissions allows
+/// granting anything to oneself. Inviting nodes allows adding one's own host, whose root user has
+/// full access.
 const ESCALATING_VERBS: [Verb; 2] = [MANAGE_ACCESS, Verb::INVITE];
 
 /// Decides whether the caller has this right.
 ///
-/// It allocates no memory where the right names nodes and users by their ids: the reason is written as
-/// text only when the decision is displayed.
+/// Does not allocate if the right names nodes and users by ID, because the reason is formatted only
+/// when the decision is displayed.
 pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> Decision<'a> {
     let refused = |cause| Decision::Refused(Refusal { policy, caller, right, cause });
     let who = match RbacPrincipal::of(policy, caller) {
@@ -48,7 +49,7 @@ pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> D
             None => return refused(DenyReason::Missing),
         },
         Resource::Path(text) => {
-            // The operation itself rejects an invalid path later.
+            // An invalid path is checked as `/` here; the operation itself rejects it later.
             parsed = policy.access.parse_resource_path(text, &policy.roster);
             CheckTarget::At(
                 parsed.as_ref().map_or(ResolvedResource::Root, ResourcePath::as_resource),
@@ -91,10 +92,10 @@ enum CheckTarget<'p> {
     Anywhere,
 }
 
-/// The caller, in the terms that grants use.
+/// The caller, reduced to the identities that grants can name.
 #[derive(Clone, Copy)]
 enum RbacPrincipal<'a> {
-    /// A caller that may do everything on this host.
+    /// A caller that is allowed everything on this host.
     Superuser(AllowReason<'a>),
     /// A local user of a host.
     Local(Rank, NodeId),
@@ -163,8 +164,8 @@ impl<'a> RbacPrincipal<'a> {
     fn matches_grantee(&self, to: Grantee, forbid: bool) -> GranteeMatch {
         let sure = |is| if is { GranteeMatch::Surely } else { GranteeMatch::No };
         match (self, to) {
-            // Grants to a lower rank also apply to higher ranks, but deny rules apply only to the
-            // named rank.
+            // A grant to a less privileged class of local users also applies to more privileged
+            // classes. A deny rule applies only to the class that it names.
             (Self::Local(rank, node), Grantee::Local(of, on)) => {
                 let is_of = if forbid { *rank == of } else { *rank <= of };
                 sure(is_of && on.is_none_or(|on| on == *node))
@@ -183,7 +184,7 @@ impl<'a> RbacPrincipal<'a> {
     }
 }
 
-/// Evaluates whether one caller has one verb.
+/// Checks one privilege for one caller against the grants and deny rules.
 struct Evaluator<'a> {
     policy: &'a Policy,
     who: RbacPrincipal<'a>,
@@ -233,9 +234,9 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Prevents privilege escalation through accounts. Managing an account allows impersonating it
-    /// (setting its password, creating tokens), so the caller must have every escalating right that
-    /// its user has.
+    /// Prevents privilege escalation through account management. Managing an account allows
+    /// impersonating its user, by setting the password or creating tokens. The caller must
+    /// therefore have each of the [`ESCALATING_VERBS`] that the account's user has.
     fn check_escalation(
         &self,
         on: CheckTarget<'_>,
@@ -260,7 +261,8 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Returns the deny rules for this verb that may apply to this caller.
+    /// Returns the deny rules for this privilege that apply to this caller, including through group
+    /// memberships that concurrent writes disagree on.
     fn deny_rules(&self) -> impl Iterator<Item = &'a Grant> {
         let access = &self.policy.access;
         let token = match self.who {
@@ -293,7 +295,8 @@ impl<'a> Evaluator<'a> {
         grants.filter(move |grant| grant.forbid == forbid && grant.is_active_at(now_ms))
     }
 
-    /// Every user may view their own account and manage its credentials.
+    /// Whether this is self-service, which every user is allowed: viewing their own account or
+    /// managing its credentials.
     fn is_own(&self, spot: ResolvedResource<'_>) -> bool {
         is_self_service(self.verb) && self.own_account_resource() == Some(spot)
     }
@@ -408,13 +411,14 @@ impl fmt::Display for AllowReason<'_> {
 /// Why a caller does not have a right.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum DenyReason<'a> {
-    /// No grant gives it.
+    /// No grant gives the caller the right.
     Missing,
     /// This deny rule applies.
     Forbidden(&'a Grant),
-    /// The token's scopes do not cover it.
+    /// The API token's scopes do not cover the request.
     Scope(&'a Token),
-    /// The target account has a right on `/` that escalates to all others, and the caller does not.
+    /// The caller tried to manage a more powerful account. That account has this privilege on `/`,
+    /// from which all others can be gained, and the caller does not.
     Above(&'a Account, Verb),
     /// The token was revoked, or has expired.
     TokenGone,
@@ -690,12 +694,13 @@ impl Policy {
 
     /// Whether a user can sign in and manage permissions everywhere, now and without expiry.
     fn is_permanent_administrator(&self, account: &Account) -> bool {
-        // At the maximum time, only what never expires is still in effect.
+        // Evaluate at the largest possible time, so that only accounts and grants without an expiry
+        // count.
         let for_good = Self { now_ms: u64::MAX, ..self.clone() };
         let decides = |policy: &Self| {
             let Ok(who) = RbacPrincipal::from_user(policy, account.id, None) else { return false };
             let evaluator = Evaluator { policy, who, verb: MANAGE_ACCESS };
-            // A user who is denied on `/access` could not lift that rule either.
+            // Check `/access` too: a user who is denied there could not remove that deny rule.
             [ResolvedResource::Root, ResolvedResource::Access]
                 .into_iter()
                 .all(|spot| evaluator.evaluate(CheckTarget::At(spot)).is_ok())
@@ -706,7 +711,8 @@ impl Policy {
     /// Whether changing to `after` would lock out the last administrator who can sign in.
     pub fn is_locked_out_by(&self, after: &Self) -> bool {
         let has_one = |policy: &Self| {
-            // A suspension ends by itself.
+            // Ignore suspensions of grants, because they are temporary and cannot cause a permanent
+            // lockout.
             let policy =
                 Self { access: Arc::new(policy.access.without_suspensions()), ..policy.clone() };
             policy.access.accounts().any(|account| policy.is_permanent_administrator(account))

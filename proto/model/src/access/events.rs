@@ -71,7 +71,8 @@ fn field_label(field: &str) -> Option<&str> {
     match field {
         "used_ms" => None,
         "totp" => Some("codes"),
-        // Every TOTP sign-in writes these.
+        // These fields track used TOTP and recovery codes. Every TOTP sign-in changes one, so they
+        // are not reported.
         _ if field.starts_with("step:") || field.starts_with("recovery:") => None,
         "token" => Some("nodes in its scopes"),
         "expires_ms" => Some("expiry"),

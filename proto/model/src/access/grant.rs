@@ -15,8 +15,8 @@ use super::record::{AuditStamp, Record, field};
 use super::resource_path::ResourcePath;
 use super::role::{BuiltIn, RoleRef};
 
-/// The fields of the record. A grant's content is immutable: it can only be created, suspended and
-/// revoked.
+/// Field names in a grant's record. A grant's content is immutable: it can only be created,
+/// suspended and revoked.
 pub(super) const GRANT: &str = "grant";
 pub(super) const SUSPENDED: &str = "rests";
 const REMOVED: &str = "removed";
@@ -34,7 +34,7 @@ pub enum Grantee {
     Group(GroupId),
     /// An API token: the grant adds to the token's scope.
     Token(TokenId),
-    /// The local users with this rank, on one host or on all hosts.
+    /// The local users of this privilege class, on the given host or on all hosts.
     Local(Rank, Option<NodeId>),
 }
 
@@ -110,8 +110,8 @@ pub struct Grant {
     pub forbid: bool,
     /// Expiry time, in milliseconds since the Unix epoch.
     pub until_ms: Option<u64>,
-    /// End of a suspension, in milliseconds since the Unix epoch. Used to try out revoking the
-    /// grant.
+    /// If set, the grant is suspended until this time, in milliseconds since the Unix epoch. A
+    /// suspension lets an administrator test the effect of revoking the grant.
     pub rests_until_ms: Option<u64>,
     /// Why the grant was created.
     pub reason: Option<String>,
@@ -121,7 +121,8 @@ pub struct Grant {
     pub ended: bool,
 }
 
-/// The grants for a host's local users, until an explicit grant to their rank replaces them.
+/// The default grant for each class of local users. Each applies until an explicit grant to that
+/// class replaces it.
 static DEFAULTS: LazyLock<[Grant; 3]> = LazyLock::new(|| {
     Rank::ALL.map(|rank| {
         let role = match rank {
@@ -150,8 +151,8 @@ impl Grant {
         }
     }
 
-    /// Returns the default grants for local users: root and the group may do everything through any
-    /// node, and all others have read access.
+    /// Returns the default grants for local users. Root and members of the agent's configured Unix
+    /// group are administrators through any node; all other users have read access.
     pub fn defaults() -> &'static [Self; 3] {
         &DEFAULTS
     }
@@ -189,8 +190,8 @@ impl Grant {
                 Some(until) => until.as_u64().or((!flag("forbid")).then_some(0)),
                 None => None,
             },
-            // Fail closed: an unreadable suspension continues for a grant, and is over for a deny
-            // rule.
+            // Fail closed: if the end of a suspension cannot be parsed, a grant stays suspended,
+            // and a deny rule stays in effect.
             rests_until_ms: {
                 let rests = record.numbers(SUSPENDED, "until_ms");
                 match flag("forbid") {

@@ -65,7 +65,7 @@ impl Name {
     }
 }
 
-/// An entry whose display name is unique among its kind.
+/// A user, group, role or token, whose display name must be unique among entries of the same type.
 pub(super) trait Named: Clone {
     fn name(&self) -> &Name;
     fn name_mut(&mut self) -> &mut Name;

@@ -118,16 +118,16 @@ const RUN_MIN: usize = 3;
 /// Why a password is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordError {
-    /// It has too few characters.
+    /// The password is too short.
     #[error(
         "the password has {0} characters, and at least {PASSWORD_CHARS_MIN} are needed: use a few \
          words that do not belong together"
     )]
     Short(usize),
-    /// It has too many characters.
+    /// The password is too long.
     #[error("the password has {0} characters, and the maximum is {PASSWORD_CHARS_MAX}")]
     Long(usize),
-    /// It consists of predictable parts.
+    /// The password consists of predictable parts.
     #[error(
         "the password is made of words, names, numbers or rows of keys that are guessed first: take \
          a few words that do not belong together"

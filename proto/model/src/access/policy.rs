@@ -37,8 +37,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// Returns the rank of a process. Group membership is taken from the process's groups or the
-    /// host's member list, so a newly added user need not log in again.
+    /// Returns the privilege class of a process. Group membership is taken from the process's
+    /// groups or the host's member list, so a newly added user need not log in again.
     pub fn rank(&self, process: &Process) -> Rank {
         let is_listed = |user: &String| self.members.contains(user);
         let is_in_group = self.group_id.is_some_and(|id| {

@@ -1,4 +1,5 @@
-//! The initial permissions of a private cluster.
+//! The initial permissions of a private cluster, in which unprivileged local users can only view
+//! node status.
 
 use peerage_crdt::{Edit, Path};
 use peerage_types::id::{GrantId, RoleId};
@@ -11,11 +12,11 @@ use super::resource_path::ResourcePath;
 use super::right::{Area, Verb};
 use super::role::RoleRef;
 
-/// The name of the role. It is a custom one, because version 0.1 ignores a grant of a built-in role
-/// that it does not know.
+/// The name of the role that can only view node status. It is a custom role, because version 0.1
+/// ignores grants of built-in roles that it does not know.
 const ROLE: &str = "StatusViewer";
 
-/// Returns the edits that restrict the other local users of all hosts to viewing node status.
+/// Returns the edits that restrict unprivileged local users on all hosts to viewing node status.
 /// `new_id` generates random IDs.
 pub fn private_permissions(
     touch: &AuditStamp,
@@ -25,11 +26,13 @@ pub fn private_permissions(
     let verbs = [Area::Node, Area::Member].map(Verb::audit).into_iter().collect();
     let comment = "sees the state of the nodes, and no settings or users";
     let definition = CustomRole::update_edit(None, Some(ROLE), Some(comment), Some(verbs));
-    // Any grant on `/`, even a revoked one, disables the default.
+    // Write a grant on `/` and revoke it immediately. That disables the default read access of
+    // these users without granting anything.
     let mut end_of_default =
         Grant::new(others, RoleRef::Own(role), ResourcePath::root()).create_edit(touch);
     end_of_default.set.extend(Grant::revoke_edit(touch).set);
-    // On `/`, `member.audit` would also list the invitations.
+    // Grant the role on `/nodes`, not `/`, where its `member.audit` privilege would also allow
+    // listing invitations.
     let nodes = ResourcePath::read("/nodes").expect("this path exists");
     let grant = Grant::new(others, RoleRef::Own(role), nodes).create_edit(touch);
     vec![

@@ -17,7 +17,7 @@ pub(super) const ROOT: &str = "@access/";
 /// Path of the record of revoked sessions.
 const ENDED: &str = "@access/ended";
 
-/// The key, in the value of a [`AuditStamp`], of the node on which the request was made.
+/// The JSON key under which a stored [`AuditStamp`] names the node on which the request was made.
 pub(super) const MADE_ON: &str = "by";
 
 /// The entity that an RBAC record describes.
@@ -196,7 +196,7 @@ impl Record {
         })
     }
 
-    /// Returns those of `names` that the record has.
+    /// Returns the fields among `names` that are set in the record.
     pub(super) fn existing_fields(&self, names: &[&str]) -> impl Iterator<Item = Field> {
         names.iter().filter(|name| self.is_set_by_any(name)).map(|name| field(name))
     }

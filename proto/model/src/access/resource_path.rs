@@ -102,7 +102,8 @@ impl ResourcePath {
                 replica::Path::setting(&path)?;
             }
             ["nodes" | "settings" | "access"] | ["access", "users"] | ["certs", ..] => {}
-            // No resource exists there, so a deny rule would silently have no effect.
+            // Reject other paths: no resource exists there, so a deny rule on one would silently
+            // have no effect.
             _ => return Err(malformed()),
         }
         Self::read(&format!("/{}", parts.join("/"))).ok_or_else(malformed)
@@ -141,7 +142,7 @@ impl ResourcePath {
         }
     }
 
-    /// Whether this path equals `spot` or, if `below` is set, is an ancestor of it.
+    /// Whether this path equals `target` or, if `include_descendants` is set, is an ancestor of it.
     pub(super) fn covers(&self, spot: ResolvedResource<'_>, below: bool) -> bool {
         let (mut granted, mut own) = (self.segments(), spot.segments());
         loop {
@@ -176,17 +177,18 @@ impl fmt::Display for ResourcePath {
 /// A resource whose node or user name has been resolved to an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResolvedResource<'a> {
-    /// `/`.
+    /// The root path `/`, which is the whole cluster.
     Root,
     /// A node, or `None` if the name is unknown.
     Node(Option<NodeId>),
-    /// A guest: its node (`None` if unknown), engine name and key.
+    /// A guest: its node (`None` if unknown), its virtualization engine, and its container name or
+    /// VM ID.
     Guest(Option<NodeId>, &'a str, &'a str),
     /// A setting.
     Setting(&'a str),
     /// A certificate; `/certs` for the empty name.
     Cert(&'a str),
-    /// `/access`.
+    /// The path `/access`: groups, roles and the user list.
     Access,
     /// A user's account, or `None` if the name is unknown.
     Account(Option<UserId>),

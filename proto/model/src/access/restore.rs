@@ -29,7 +29,7 @@ pub struct AccessRestorePlan {
 
 impl Access {
     /// Plans the restore of these users, groups, roles and grants. `roster` is the old cluster's,
-    /// and `takes_place` maps an old node to its replacement.
+    /// and `replacement_of` maps an old node to its replacement.
     pub fn plan_restore(
         &self,
         roster: &Roster,
@@ -37,7 +37,8 @@ impl Access {
         touch: &AuditStamp,
     ) -> AccessRestorePlan {
         let mut plan = AccessRestorePlan::default();
-        // In a name conflict, write the current holder first so that it keeps the name.
+        // If several entries have the same name, write the one that currently displays it first, so
+        // that it keeps the name.
         let is_later = |name: &Name| name.shown != name.given;
         let mut groups: Vec<&Group> = self.groups().collect();
         groups.sort_by_key(|group| is_later(&group.name));
@@ -123,13 +124,15 @@ impl Access {
             Grantee::Local(rank, None) => Grantee::Local(rank, None),
             Grantee::Local(rank, Some(node)) => Grantee::Local(rank, Some(takes_place(&node)?)),
         };
-        // Any grant on / to a host's local users, even a revoked one, disables their default.
+        // A grant on `/` to local users disables their default grant even after it is revoked, so
+        // it must be restored too.
         let is_whole = !grant.forbid && grant.place.is_root();
         let ends_default = is_whole && matches!(to, Grantee::Local(..));
         if grant.ended && !ends_default {
             return None;
         }
-        // The role of a revoked grant may have been removed.
+        // Require the role to exist only for active grants, because the role of a revoked grant
+        // might have been removed.
         if let (RoleRef::Own(id), false) = (grant.role, grant.ended) {
             self.custom_roles().find(|role| role.id == id)?;
         }

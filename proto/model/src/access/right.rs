@@ -158,9 +158,9 @@ pub enum Resource<'a> {
     ThisNode,
     /// `/nodes/ID/guests/ENGINE/KEY`.
     Guest {
-        /// Its node, as for [`Resource::Node`].
+        /// The guest's node, as given in the request: a name, ID or ID prefix.
         node: &'a str,
-        /// The name of its engine.
+        /// The name of the guest's virtualization engine.
         engine: &'a str,
         /// The container name or VM ID.
         key: &'a str,
@@ -181,9 +181,9 @@ pub enum Resource<'a> {
     Grant(&'a str),
     /// The account of the user whose token has this name or id.
     Token(&'a str),
-    /// Any path on which the caller has the verb. Checked before returning a list or stream, whose
-    /// items are then checked individually, and before reading a request body that names the
-    /// resource.
+    /// Any path on which the caller has the privilege. This is a preliminary check. It runs before
+    /// a list or stream is returned, whose items are then checked individually, and before reading
+    /// a request body that names the actual resource.
     Anywhere,
 }
 
@@ -213,7 +213,7 @@ impl fmt::Display for Resource<'_> {
 pub struct Right<'a> {
     /// What the caller wants to do.
     pub verb: Verb,
-    /// What the caller wants to do it to.
+    /// The resource that the caller wants to act on.
     pub on: Resource<'a>,
 }
 

@@ -60,8 +60,8 @@ pub enum BuiltIn {
     SettingsEditor,
     /// Views everything except secrets, and changes nothing.
     Auditor,
-    /// Everything except secrets and managing permissions. Includes inviting nodes, with the same
-    /// escalation risk.
+    /// Has every privilege except reading secrets and managing permissions. Can invite nodes, and
+    /// can therefore become an administrator by inviting their own host.
     Operator,
     /// Has every verb.
     Administrator,

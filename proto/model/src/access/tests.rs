@@ -90,7 +90,8 @@ fn missing_host_group_has_no_members() {
     assert!(refusal.hint().contains("no group \"peerage\""), "{}", refusal.hint());
 }
 
-/// A cluster restored from a backup has a different first node and no other members.
+/// Restores the permissions into a new cluster, which has a different first node and no other
+/// members.
 #[test]
 fn restore_keeps_rights_and_disabled_defaults() {
     let mut old = side(1);
@@ -155,8 +156,9 @@ fn renaming_a_node_or_user_keeps_rights() {
     assert_eq!(shown, ["/nodes/web"]);
 }
 
-/// A stolen token could otherwise give permanent administrator access: through another token, a new
-/// user, or root on an invited host.
+/// A token with full scope must not invite nodes or manage access. Otherwise a stolen token could
+/// give permanent administrator access through another token, a new user, or root on an invited
+/// host.
 #[test]
 fn full_scope_token_cannot_escalate() {
     let mut side = side(1);
@@ -410,7 +412,7 @@ fn lockout_of_last_administrator_is_detected() {
     })));
     assert!(!without_password.is_locked_out_by(&after(&expires)), "there was none before");
 
-    // A user who is denied on `/access` could not lift that rule either.
+    // A deny rule on `/access` is a lockout too, because the user could not remove that rule.
     let place = side.resource_path("/access");
     side.grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     assert!(now.is_locked_out_by(&policy(&side)));
@@ -453,7 +455,8 @@ fn group_nesting_is_bounded_and_detects_cycles() {
     );
 }
 
-/// Six fully connected layers of 18 groups give 34 million chains.
+/// Six fully connected layers of 18 groups form 34 million nesting chains, so computing the depth
+/// must not enumerate them.
 #[test]
 fn nesting_depth_is_not_exponential() {
     let mut side = side(1);
@@ -751,7 +754,8 @@ fn caller_maps_to_actor_and_round_trips() {
     }
 }
 
-/// A generated test case for the oracle. Small indices stand for IDs.
+/// A generated RBAC configuration, for comparing decisions with the reference implementation. Small
+/// indices stand for IDs.
 #[derive(Debug, Clone)]
 struct Case {
     /// The groups of each of two users, and of each of four groups.
@@ -956,7 +960,7 @@ proptest! {
             side.write(Subject::Token(token_id(n)).path(), edit);
         }
         for grant in &case.grants {
-            // The grants to the token are for the tokens of both users.
+            // A generated grant to "the token" is written once for each user's token.
             let to = match grant.to {
                 GeneratedGrantee::User(n) => vec![Grantee::User(user_id(n))],
                 GeneratedGrantee::Group(n) => vec![Grantee::Group(group_id(n))],

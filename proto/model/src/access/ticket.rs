@@ -34,8 +34,8 @@ const RENEWED_AFTER: Duration = Duration::from_secs(300);
 /// Maximum ticket length, in bytes.
 const TICKET_BYTES_MAX: usize = 2048;
 
-/// A group ID that Linux never assigns. Tickets store no groups, because membership may change; it
-/// is looked up on the host for each request.
+/// Placeholder group ID for a local user's session; Linux never assigns it. Tickets store no groups
+/// because membership can change, so groups are looked up on the host for each request.
 const NO_GROUP: u32 = u32::MAX;
 
 /// Clock skew tolerated for a ticket dated in the future.
@@ -80,7 +80,7 @@ pub enum TicketError {
     /// The ticket is for another cluster, or for one that this node has left.
     #[error("you were signed out: this session belongs to another cluster")]
     Elsewhere,
-    /// Its user was removed, disabled, or has expired.
+    /// The ticket's user was removed or disabled, or has expired.
     #[error("you were signed out: {0}")]
     NoAccount(String),
 }

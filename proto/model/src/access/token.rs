@@ -28,7 +28,7 @@ pub const SCOPES_MAX: usize = 16;
 /// Granularity with which a token's last use is recorded, in milliseconds (one hour).
 pub const LAST_USED_INTERVAL_MS: u64 = 3_600_000;
 
-/// The fields of the record.
+/// Field names in a token's record.
 const NAME: &str = "name";
 pub(super) const TOKEN: &str = "token";
 const REVOKED: &str = "revoked";
@@ -145,7 +145,8 @@ pub struct Token {
     pub user: UserId,
     /// The hash of its secret.
     pub hash: String,
-    /// The scopes, which add up. Those that only a newer version can parse are omitted.
+    /// The token's scopes; it can do whatever any of them allows. Scopes that only a newer version
+    /// can parse are omitted.
     pub scopes: Vec<Scope>,
     /// Creation time, in milliseconds since the Unix epoch.
     pub made_ms: u64,
@@ -153,7 +154,7 @@ pub struct Token {
     pub expires_ms: Option<u64>,
     /// Time of last use, rounded down to the hour, in milliseconds since the Unix epoch.
     pub used_ms: Option<u64>,
-    /// Whether it was revoked.
+    /// Whether the token was revoked.
     pub revoked: bool,
 }
 

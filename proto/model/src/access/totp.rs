@@ -29,11 +29,12 @@ pub const RECOVERY_BYTES: usize = 10;
 /// The TOTP time step, in milliseconds. The previous and next codes are accepted too.
 const STEP_MS: u64 = 30_000;
 
-/// Number of steps for which used codes are remembered. A node whose clock is wrong enough to
-/// accept an older one no longer accepts writes.
+/// Number of 30-second steps for which used TOTP codes are remembered. Older codes cannot be
+/// replayed: a node whose clock is far enough off to accept one also refuses writes, so it cannot
+/// record the sign-in.
 const REMEMBERED_STEPS: u64 = 60;
 
-/// The field with the sealed key.
+/// The user record field that holds the encrypted TOTP key.
 const KEY: &str = "totp";
 
 /// Prefixes of the fields that track code use: by hash for recovery codes, by time step for TOTP
@@ -97,7 +98,8 @@ pub fn recovery_code(bytes: [u8; RECOVERY_BYTES]) -> String {
     parts.join("-")
 }
 
-/// Whether `code` is too long to be anything but a recovery code. Those cannot be guessed.
+/// Whether `code` is a recovery code, judging by its length. Recovery codes are too long to be
+/// guessed.
 pub fn is_recovery_code(code: &str) -> bool {
     strip_separators(code).len() > 8
 }
@@ -131,9 +133,11 @@ impl VerifiedCode {
 /// A user's TOTP key and the state of their codes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TotpState {
-    /// The sealed key, or `None` if two were set concurrently, because one may be an attacker's.
+    /// The encrypted TOTP key. `None` if two keys were set concurrently, because one of them could
+    /// be an attacker's.
     pub key: Option<Value>,
-    /// The claim strings for each code, by field name.
+    /// The recorded uses of each code, by field name. Each sign-in with a code writes a unique
+    /// string, called a claim.
     claims: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -163,7 +167,8 @@ impl TotpState {
         code: &str,
         now_ms: u64,
     ) -> Option<VerifiedCode> {
-        // If the key is in conflict, the recovery codes may be an attacker's too.
+        // Accept no code if two keys were set concurrently, because the recovery codes could then
+        // be an attacker's too.
         self.key.as_ref()?;
         let recovery = || VerifiedCode { field: recovery_field(user, code), step: None };
         let shown = key.and_then(|key| key.verify(code, now_ms)).unwrap_or_else(recovery);
@@ -178,7 +183,8 @@ impl TotpState {
         }
     }
 
-    /// Returns the edit that claims a code with the unique string `by`, and prunes old claims.
+    /// Returns the edit that marks a code as used by writing the unique string `claim_id`. Also
+    /// prunes the entries of old codes.
     pub fn claim_edit(&self, shown: &VerifiedCode, by: &str) -> Edit {
         let is_old = |field: &&String| {
             let step = field.strip_prefix(STEP).and_then(|step| step.parse::<u64>().ok());
@@ -191,7 +197,8 @@ impl TotpState {
         }
     }
 
-    /// Whether `by` is the only claim to a code.
+    /// Whether `claim_id` is the only recorded use of this code. If there is another, the code was
+    /// used concurrently on another node.
     pub fn is_sole_claim(&self, shown: &VerifiedCode, by: &str) -> bool {
         self.claims.get(&shown.field).is_some_and(|all| all.iter().eq([by]))
     }
@@ -218,7 +225,8 @@ impl TotpState {
     /// Returns the edit that restores this state in a new cluster. That cluster cannot decrypt the
     /// key, so only the recovery codes work until the user enrols again.
     pub(super) fn restore_edit(&self) -> Edit {
-        // If the key was in conflict, the recovery codes may be an attacker's too.
+        // Do not restore the codes if two keys were set concurrently, because the recovery codes
+        // could be an attacker's too.
         let claims = self.claims.iter().filter(|_| self.key.is_some()).map(|(name, by)| {
             let by = by.iter().next().map_or(json!(true), |by| json!(by));
             (field(name), by)

@@ -16,11 +16,11 @@ use crate::settings::Section;
 
 const TEMPLATES: &str = "templates";
 
-/// How many states of version 0.1 a revert can restore without a new approval. Each one is
-/// rebuilt from history.
+/// Maximum number of past document states written by version 0.1 that a revert can restore without
+/// a new approval. Limited because each state must be rebuilt from history.
 const LEGACY_STATES_MAX: usize = 32;
 
-/// A secret that is sent to wherever the destination fields of a document point.
+/// A secret that is sent to the destination that a document's fields configure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Secret {
@@ -28,13 +28,14 @@ pub enum Secret {
     Field(Field),
     /// The secrets of another document, which a template names.
     Document(String),
-    /// The imported private key of a certificate. Generated keys are not bound, because whoever
-    /// may write `certs/` can have a new one made.
+    /// The imported private key of a certificate. Generated keys need no approval, because a user
+    /// who can write `certs/` can have a new key generated anyway.
     ImportedKey(Slot),
 }
 
 impl Secret {
-    /// Returns the document on which `secrets.audit` allows reading this secret of `path`.
+    /// Returns the path of the document that stores this secret: `path` itself, or the document
+    /// that a template names. Reading the secret requires `secrets.audit` on that path.
     pub fn source<'a>(&'a self, path: &'a Path) -> &'a str {
         match self {
             Self::Document(source) => source,
@@ -53,11 +54,12 @@ impl fmt::Display for Secret {
     }
 }
 
-/// The SHA-256 of a path, a secret and the destination fields, in base64url.
+/// A digest that ties a secret to its destination: the SHA-256 of the document path, the secret and
+/// the destination fields, in base64url.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Binding(pub(super) String);
 
-/// A document whose secrets need approval: its section has destination fields.
+/// A document that configures where secrets are sent, and whose secrets therefore need approval.
 pub(super) struct GuardedDocument<'r> {
     path: &'r Path,
     section: &'static Section,
@@ -65,12 +67,13 @@ pub(super) struct GuardedDocument<'r> {
     pub(super) document: Option<&'r Document>,
     /// The ids of the imported keys of a certificate.
     pub(super) imported: BTreeMap<Slot, String>,
-    /// The changes that store those keys.
+    /// The changes that store the certificate's imported keys.
     imports: Vec<&'r SignedChange>,
 }
 
 impl<'r> GuardedDocument<'r> {
-    /// Returns `None` if the document has no destination fields.
+    /// Loads the document at `path` with its imported keys. Returns `None` if its section has no
+    /// destination fields.
     pub(super) fn of(replica: &'r Replica, path: &'r Path) -> Option<Self> {
         let (section, destination) = destination_of(path)?;
         let (mut imported, mut imports) = (BTreeMap::new(), Vec::new());
@@ -92,13 +95,14 @@ impl<'r> GuardedDocument<'r> {
         self.destination.contains(&field)
     }
 
-    /// Returns whether a change of this field can change a binding.
+    /// Returns whether this field is a secret or a destination field, so that changing it affects
+    /// approvals.
     pub(super) fn is_bound(&self, field: &str) -> bool {
         self.is_destination(field) || self.section.rule(field).is_some_and(|rule| rule.secret)
     }
 
-    /// Returns the retained changes that touch a bound field, oldest first. Those that determine a
-    /// field's current value are always retained.
+    /// Returns the changes in the history that touch a secret or a destination field, oldest first.
+    /// The history always keeps the changes that determine a field's current value.
     pub(super) fn changes(&self) -> impl Iterator<Item = &'r SignedChange> {
         let history = self.document.into_iter().flat_map(Document::history);
         history.map(|(change, _)| change).filter(|change| {
@@ -106,15 +110,18 @@ impl<'r> GuardedDocument<'r> {
         })
     }
 
-    /// Returns whether version 0.1 made the latest change to the bindings.
+    /// Returns whether the latest change to the secrets or their destination was written by version
+    /// 0.1, which records no approvals.
     pub(super) fn is_legacy(&self) -> bool {
-        // An agent rewrites an imported key for new nodes, which must not end its exemption.
+        // Ignore key changes by newer versions. An agent re-encrypts an imported key for new nodes,
+        // and that must not make a version 0.1 document need approval.
         let imports = self.imports.iter().copied().filter(|it| it.dot.writer.is_legacy());
         let latest = self.changes().chain(imports).max_by_key(|change| change.stamp());
         latest.is_some_and(|change| change.dot.writer.is_legacy())
     }
 
-    /// Returns whether one of the last states that version 0.1 wrote had this binding.
+    /// Returns whether one of the last [`LEGACY_STATES_MAX`] document states written by version 0.1
+    /// had this combination of secret and destination.
     pub(super) fn had_legacy_binding(&self, binding: &Binding) -> bool {
         let Some(document) = self.document else { return false };
         let legacy = Vec::from_iter(self.changes().filter(|change| change.dot.writer.is_legacy()));
@@ -126,8 +133,8 @@ impl<'r> GuardedDocument<'r> {
         })
     }
 
-    /// Returns whether `author`, or version 0.1, last set or unset each destination field that
-    /// `edit` leaves alone.
+    /// Returns whether every destination field that `edit` does not touch was last written by
+    /// `author` or by version 0.1.
     pub(super) fn is_all_by(&self, edit: &Edit, author: &str) -> bool {
         let is_kept = |name: &&&str| !edit.set.contains_key(**name) && !edit.unset.contains(**name);
         let kept = self.destination.iter().filter(is_kept);
@@ -135,7 +142,8 @@ impl<'r> GuardedDocument<'r> {
             .all(|change| change.actor.who == author || change.dot.writer.is_legacy())
     }
 
-    /// Returns the bindings of the document with these fields.
+    /// Returns a digest of secret and destination for each secret that the document would have with
+    /// these fields.
     pub(super) fn bindings(&self, fields: &Fields) -> BTreeMap<Binding, Secret> {
         let mut bindings = BTreeMap::new();
         for (field, sealed) in fields.iter().filter(|(_, value)| is_sealed(value)) {
@@ -150,14 +158,16 @@ impl<'r> GuardedDocument<'r> {
             }
         }
         for (slot, id) in self.imported.iter().filter(|_| fields.contains_key("folder")) {
-            // The key of a single node never leaves that node, whichever others are named.
+            // Leave the `nodes` field out of a per-node key's digest, because that key never leaves
+            // its node.
             let binding = self.digest(json!(["key", id]), fields, slot.node.map(|_| "nodes"));
             bindings.insert(binding, Secret::ImportedKey(slot.clone()));
         }
         bindings
     }
 
-    /// Returns the bindings of all states of a timeline.
+    /// Returns the digests of secret and destination for the current state and for each state after
+    /// a trial expires.
     pub(super) fn bindings_over(&self, timeline: &Timeline) -> BTreeSet<Binding> {
         timeline.states().flat_map(|fields| self.bindings(&fields).into_keys()).collect()
     }

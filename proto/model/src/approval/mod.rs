@@ -36,15 +36,18 @@ use crate::settings::{SECTIONS, last_valid_state};
 /// The path prefix of approval records.
 const ROOT: &str = "@approval/";
 
-/// The field of a record that lists the bindings. All its concurrent values count.
+/// The approval record field that lists the approved bindings (digests of a secret and its
+/// destination). After concurrent writes, the bindings in all of their values are approved.
 const APPROVED: &str = "approved";
 
-/// The field that [`Pending::approve`] sets to the time, in milliseconds since 1970.
+/// The approval record field in which [`Pending::approve`] stores the approval time, in
+/// milliseconds since the Unix epoch.
 const CONFIRMED: &str = "confirmed_ms";
 
 type Fields = BTreeMap<Field, Value>;
 
-/// The secrets of a document may not be used. The message names no document.
+/// A document's secrets are withheld because their destination has not been approved. The message
+/// does not name the document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "secrets are withheld, because nobody who may read them has approved their destination: \
@@ -53,7 +56,7 @@ type Fields = BTreeMap<Field, Value>;
 #[non_exhaustive]
 pub struct UnapprovedError;
 
-/// A document whose secrets are withheld.
+/// A document whose secrets are withheld until a user approves their destination.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Pending {
@@ -61,14 +64,15 @@ pub struct Pending {
     pub path: Path,
     /// The secrets whose destination is not approved.
     pub secrets: Vec<Secret>,
-    /// The values of the destination fields that are in force.
+    /// The current values of the fields that determine where the secrets are sent.
     pub destination: BTreeMap<Field, Value>,
-    /// The bindings that the record lists after an approval.
+    /// The digests of secret and destination to store in the approval record once a user approves.
     bindings: BTreeSet<Binding>,
 }
 
 impl Pending {
-    /// Returns what awaits approval in a document, or `None` if its secrets may be used.
+    /// Returns the secrets and destination that await approval in a document, or `None` if its
+    /// secrets can be used.
     pub fn of(replica: &Replica, path: &Path) -> Option<Self> {
         let guarded = GuardedDocument::of(replica, path)?;
         let mut destination = fields_in_force(path, guarded.document?);
@@ -95,8 +99,8 @@ impl Pending {
         paths.filter_map(|path| Self::of(replica, path)).collect()
     }
 
-    /// Returns the edit that approves the destination. The caller has checked that the user may
-    /// read all [`secrets`](Self::secrets).
+    /// Returns the edit that approves the destination. The caller must have checked that the user
+    /// is allowed to read all [`secrets`](Self::secrets).
     pub fn approve(&self, now_ms: u64) -> Option<(Path, Edit)> {
         let (path, mut edit) = record_list_edit(&self.path, &self.bindings)?;
         edit.set.insert(field(CONFIRMED), now_ms.into());
@@ -104,16 +108,17 @@ impl Pending {
     }
 }
 
-/// Checks that the secrets of a document may go to the destination that is in force. Call it in
-/// the same read of the replica that decrypts them.
+/// Checks that the current destination of a document's secrets is approved. Call this in the same
+/// read of the replica that decrypts the secrets, so that the destination cannot change in between.
 ///
 /// # Errors
-/// [`UnapprovedError`].
+/// [`UnapprovedError`] if the destination is not approved.
 pub fn check(replica: &Replica, path: &Path) -> Result<(), UnapprovedError> {
     Pending::of(replica, path).map_or(Ok(()), |_| Err(UnapprovedError))
 }
 
-/// Returns the records that keep every approval of this replica valid in a copy of its settings.
+/// Returns approval records for all approved documents, so that they stay approved when the
+/// settings are copied to another replica.
 pub fn export(replica: &Replica) -> Vec<(Path, Edit)> {
     let record = |path: &Path| {
         check(replica, path).ok()?;
@@ -129,7 +134,8 @@ pub fn is_record(path: &Path) -> bool {
     path.begins_with(ROOT)
 }
 
-/// Returns the document that a change approves explicitly, by [`Pending::approve`].
+/// If `change` is an explicit approval ([`Pending::approve`]), returns the path of the approved
+/// document.
 pub fn approved_by(change: &Change) -> Option<Path> {
     let path = change.path.as_str().strip_prefix(ROOT)?;
     change.set.contains_key(CONFIRMED).then(|| Path::setting(path).ok())?
@@ -148,8 +154,8 @@ fn fields_in_force(path: &Path, document: &Document) -> Fields {
     last_valid_state(path, document).unwrap_or_else(|| stored().collect())
 }
 
-/// Returns the path of a document's approval record, or `None` if it would be too long. No section
-/// has such documents.
+/// Returns the path of a document's approval record. Returns `None` if that path would be too long,
+/// which no settings section allows.
 fn record_path(path: &Path) -> Option<Path> {
     format!("{ROOT}{path}").parse().ok()
 }
@@ -168,7 +174,8 @@ fn listed_bindings(change: &Change) -> impl Iterator<Item = Binding> {
     list.filter_map(|digest| Some(Binding(digest.as_str()?.to_owned())))
 }
 
-/// Returns the edit that makes a record list these bindings, or `None` if there are none.
+/// Returns the edit that stores `bindings` as the approved list for `path`, or `None` if `bindings`
+/// is empty.
 fn record_list_edit(path: &Path, bindings: &BTreeSet<Binding>) -> Option<(Path, Edit)> {
     let path = record_path(path).filter(|_| !bindings.is_empty())?;
     let list = bindings.iter().map(|binding| binding.0.as_str()).collect();

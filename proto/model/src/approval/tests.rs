@@ -16,9 +16,9 @@ const TARGET: &str = "metrics/influx";
 enum User {
     Admin,
     Editor,
-    /// A write path of this version that forgets [`record_edits`].
+    /// A write path of the current version that fails to call [`record_edits`].
     Unchecked,
-    /// Version 0.1.
+    /// An agent of version 0.1, which records no approvals.
     Legacy,
 }
 
@@ -53,7 +53,8 @@ fn edit(fields: &Value) -> Edit {
 }
 
 impl Pair {
-    /// Returns two replicas with a target on port 1, whose token is the administrator's.
+    /// Returns two synced replicas that hold a metrics target with port 1 and the administrator's
+    /// token.
     fn new(creator: User) -> Self {
         let replica = |seed| {
             Replica::new(DataCenterId([7; 16]), Keypair::from_seed([seed; 32]), Limits::default())
@@ -75,9 +76,10 @@ impl Pair {
         Now { mono: Duration::from_millis(self.now_ms), wall_ms: self.now_ms }
     }
 
-    /// Writes to the target, and returns whether that was accepted.
+    /// Writes to the metrics target's document, and returns whether the write was accepted.
     fn write(&mut self, node: usize, user: User, edit: Edit) -> bool {
-        // The editor supplies her own secrets, and can only replay those of the administrator.
+        // The editor knows the plaintext of her own secrets only. She can merely write back the
+        // administrator's encrypted values.
         let token = edit.set.get("token").map(Value::to_string).unwrap_or_default();
         let own = if user == User::Admin { "admin" } else { "editor" };
         let stored = self.replicas[node].document(&path()).into_iter().flat_map(Document::history);
@@ -137,8 +139,8 @@ impl Pair {
         check(&self.replicas[node], &path()).is_ok()
     }
 
-    /// Returns two replicas that have merged the editor's port and server with a new token of the
-    /// administrator.
+    /// Returns two replicas whose document awaits approval, because the editor's port and server
+    /// were merged with the administrator's concurrent new token.
     fn pending() -> Self {
         let mut pair = Self::new(User::Admin);
         let own = json!({"token": sealed("editor"), "port": 6, "server": "rogue"});
@@ -325,7 +327,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// This holds even for writes that skip the check.
+    /// The administrator's token must never be used with a destination that another user chose,
+    /// even if writes skip the approval check.
     #[test]
     fn admin_secret_is_never_sent_elsewhere(
         creator in prop::sample::select(vec![User::Admin, User::Legacy]),

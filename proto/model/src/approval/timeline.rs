@@ -1,5 +1,6 @@
-//! The states that a document passes through as its trials expire. No node writes at an expiry, so
-//! each of these states needs its approval in advance.
+//! The states that a document passes through as its trials (temporary changes that revert
+//! automatically) expire. No node writes at an expiry, so each of these states must be approved in
+//! advance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +65,8 @@ impl<'d> Timeline<'d> {
         std::iter::once(self.now.clone()).chain(later)
     }
 
-    /// Returns the fields whose permanent values are hidden by another user's trial.
+    /// Returns the fields whose permanent values are temporarily overridden by the trial of a user
+    /// other than `author`.
     pub(super) fn tried_by_others(&self, author: &str) -> impl Iterator<Item = &Field> {
         self.trials.iter().filter(move |(_, trial)| trial.author != author).map(|(field, _)| field)
     }

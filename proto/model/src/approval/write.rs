@@ -1,4 +1,4 @@
-//! Which approvals a write gives, keeps and withdraws.
+//! Decides which approvals of secret destinations a write adds, keeps and withdraws.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ pub struct Author<'a> {
     pub can_read_secrets: &'a dyn Fn(&str) -> bool,
     /// The secret fields whose plaintext the user gave with this write.
     pub supplied: &'a BTreeSet<(Path, Field)>,
-    /// Whether the values come from history, so that the user has not chosen them one by one.
+    /// Whether the write restores values from history, in which case the user has not chosen each
+    /// value.
     pub is_revert: bool,
 }
 
@@ -33,14 +34,14 @@ pub struct DeniedError {
     pub secret: Secret,
 }
 
-/// Returns the edits of approval records that belong into the same commit as `edits`, in which all
-/// secrets are encrypted.
+/// Returns the approval record edits to commit together with `edits`. All secrets in `edits` must
+/// already be encrypted.
 ///
-/// A record lists only the bindings that its document has now or after its trials. So whoever
-/// moves a secret away from a destination also withdraws the approval for it.
+/// A record lists only the bindings that its document has now or after its trials expire. Moving a
+/// secret away from a destination therefore also withdraws the approval for that destination.
 ///
 /// # Errors
-/// [`DeniedError`].
+/// [`DeniedError`] if the write would redirect a secret that its author cannot read.
 pub fn record_edits(
     replica: &Replica,
     edits: &[(Path, Edit)],
@@ -58,8 +59,8 @@ pub fn record_edits(
     records.filter_map(Result::transpose).collect()
 }
 
-/// Drops edits from the end until the rest fits into one commit together with its records and a
-/// new epoch.
+/// Truncates `edits` so that they fit into one commit, together with their approval records, a new
+/// key epoch and `other_changes` further changes.
 pub fn fit_commit(edits: &mut Vec<(Path, Edit)>, other_changes: usize) {
     let (mut changes, mut epoch) = (other_changes, 0);
     edits.retain(|(path, _)| {
@@ -87,7 +88,8 @@ fn record_edit(
     let recorded = approved_bindings(replica, path);
     let valid = if guarded.is_legacy() { &before } else { &recorded };
     let is_pending = !before.is_subset(valid);
-    // Whoever took the secrets out of a template may have changed its file meanwhile.
+    // Detect a template whose secrets were removed earlier. Its file could have been changed
+    // without approval since then.
     let was_detached = before.is_empty()
         && (record(replica, path).is_some()
             || guarded
@@ -120,8 +122,9 @@ fn record_edit(
                 Secret::Document(_) => was_detached,
                 Secret::ImportedKey(_) => false,
             };
-            // In these cases the result can have destination fields that another user planted,
-            // and that the author has not looked at.
+            // A revert, a write to an unapproved document, or a write that restores a secret can
+            // keep destination fields that another user planted. Approve those only if the
+            // destination was approved before or the author wrote it.
             let is_deliberate = || {
                 was_approved(replica, path, &binding)
                     || match author.is_revert {

@@ -12,7 +12,8 @@ pub const DIRECTORIES: [(&str, &str); 5] = [
     ("buypass", "https://api.buypass.com/acme/directory"),
 ];
 
-/// A document under `acme/accounts/`. Its secrets remain sealed.
+/// An ACME account, parsed from a document under `acme/accounts/`. Its secret fields stay
+/// encrypted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Account {
@@ -29,7 +30,7 @@ pub struct Account {
     pub eab_kid: Option<String>,
     /// The HMAC key for external account binding.
     pub eab_hmac_key: Option<Value>,
-    /// The account key. It is committed before it is registered with the CA.
+    /// The account key. It is stored in the settings before it is registered with the CA.
     pub key: Option<Value>,
     /// The new key, during a rollover.
     pub next_key: Option<Value>,

@@ -26,7 +26,7 @@ const PRIVATE_NETWORKS: [&str; 7] = [
 /// the work that they spend on constraints.
 const HOSTS_MAX: usize = 256;
 
-/// The `ca` document. Its keys remain sealed.
+/// The internal CA, parsed from the `ca` document. Its private keys stay encrypted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Authority {
@@ -75,8 +75,8 @@ impl Authority {
         format!("{}{}", self.certificate, self.next_certificate.as_deref().unwrap_or_default())
     }
 
-    /// Returns a value that changes when a rotation begins or ends, because leaves then need a new
-    /// chain.
+    /// Returns a hash of the root certificates. It changes when a rotation begins or ends, which
+    /// signals that leaf certificates need a new chain.
     pub fn generation(&self) -> u64 {
         super::digest(&(&self.certificate, &self.next_certificate))
     }

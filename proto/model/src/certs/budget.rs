@@ -60,7 +60,8 @@ pub struct RateLimitUsage {
     pub ca: u64,
     /// The limit.
     pub limit: Limit,
-    /// The bucket key: an account, a domain, a set of names or a name.
+    /// The name that the limit is counted for: an account, a domain, a set of names or a single
+    /// name.
     pub subject: String,
     /// The time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -69,8 +70,8 @@ pub struct RateLimitUsage {
 }
 
 impl RateLimitUsage {
-    /// Whether this usage can still affect a bucket. A long queue keeps a domain's bucket empty for
-    /// months.
+    /// Whether this usage is recent enough to still affect its rate limit. Domain usage is kept for
+    /// a year, because a long queue of orders can keep that bucket empty for months.
     pub(super) fn is_relevant(&self, now_ms: u64) -> bool {
         let kept = match self.limit {
             Limit::Failures => HOUR_MS,
@@ -88,7 +89,8 @@ pub type Bucket = (Limit, String);
 /// The remaining rate-limit budget at one CA.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// When each bucket is full again.
+    /// For each token bucket, the time at which it will be full again, in milliseconds since the
+    /// Unix epoch.
     full_ms: BTreeMap<Bucket, u64>,
     /// The validation failure times of each name, oldest first.
     failures: BTreeMap<String, Vec<u64>>,

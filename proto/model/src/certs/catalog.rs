@@ -27,8 +27,8 @@ pub const AUTHORITY: &str = "ca";
 /// Maximum length of a document's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Minimum retention of a record without a spec, in milliseconds: as long as it counts towards the
-/// CA's rate limits.
+/// Minimum time for which a certificate's record is kept after its spec is removed, in
+/// milliseconds. The record counts towards the CA's rate limits for this long.
 const ORPHAN_KEPT_MS: u64 = 7 * DAY_MS;
 
 /// A parsed settings document.
@@ -38,7 +38,7 @@ pub struct Setting<T> {
     pub value: Result<T, String>,
     /// Time of the last change, in milliseconds since the Unix epoch.
     pub changed_ms: u64,
-    /// The node that changed it.
+    /// The node that wrote the last change.
     pub writer: NodeId,
 }
 
@@ -55,7 +55,7 @@ pub struct Catalog {
     pub specs: Named<Spec>,
     /// The internal CA.
     pub ca: Option<Arc<Setting<Authority>>>,
-    /// The records.
+    /// The progress record of each certificate.
     pub records: BTreeMap<Arc<Slot>, Arc<Record>>,
     /// The pauses requested by CAs, by account name.
     pub pauses: BTreeMap<Arc<str>, Arc<Pauses>>,
@@ -139,13 +139,13 @@ impl Catalog {
         ca.value.as_ref().map_err(|why| format!("the cluster's CA cannot be used: {why}"))
     }
 
-    /// Returns the record of a slot, or an empty one if none was written.
+    /// Returns a certificate's progress record, or an empty one if none was written.
     pub fn record(&self, slot: &Slot) -> &Record {
         static EMPTY: LazyLock<Record> = LazyLock::new(Record::default);
         self.records.get(slot).map_or(&EMPTY, Arc::as_ref)
     }
 
-    /// Returns the slots whose certificates a node receives.
+    /// Returns the identifiers of the certificates that a node receives.
     pub fn slots_of(&self, node: NodeId, roster: &Roster) -> impl Iterator<Item = Slot> {
         self.specs.iter().filter_map(move |(name, setting)| {
             let spec = setting.value.as_ref().ok()?;
@@ -155,7 +155,8 @@ impl Catalog {
         })
     }
 
-    /// Returns the slots of one spec: one per node, or a single shared one.
+    /// Returns the identifiers of the certificates that a spec requires: one per node, or a single
+    /// shared one.
     pub fn slots(name: &str, spec: &Spec, roster: &Roster) -> Vec<Slot> {
         let shared = Slot { name: name.to_owned(), node: None };
         match spec.shape {
@@ -164,8 +165,9 @@ impl Catalog {
         }
     }
 
-    /// Returns the records that can be deleted. A valid certificate is kept, so that undoing a
-    /// removal needs no new order.
+    /// Returns the certificates whose records can be deleted because their spec or node is gone.
+    /// The record of a still valid certificate is kept, so that undoing a removal needs no new
+    /// order.
     pub fn orphans(&self, roster: &Roster, now_ms: u64) -> impl Iterator<Item = &Slot> {
         let orphans = self.records.iter().filter(move |(slot, record)| {
             record.changed_ms.saturating_add(ORPHAN_KEPT_MS) < now_ms

@@ -67,7 +67,8 @@ pub fn txt_value(token: &str, thumbprint: &str) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ChallengeRequest {
-    /// Serve http-01 for these hosts. Begins or renews a lease.
+    /// Asks the member to serve http-01 challenges for these hosts for a limited time. Repeating
+    /// the request renews that lease.
     Lease {
         /// Distinguishes the requester's leases.
         id: u64,
@@ -87,7 +88,7 @@ pub enum ChallengeRequest {
         /// The names of the files.
         tokens: Vec<String>,
     },
-    /// End the lease with this id.
+    /// Ends the lease with this ID, so that the member stops serving its challenges.
     Close(u64),
     /// Check these challenges as a CA would.
     Check {
@@ -183,7 +184,8 @@ impl Reply {
     }
 }
 
-/// A [`Finding`] as reported by a node. The requester adds the node's name.
+/// One node's result of checking a challenge. The requesting node adds the node's name to turn it
+/// into a [`Finding`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChallengeObservation {
     /// The name being validated.

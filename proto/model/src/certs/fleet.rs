@@ -24,7 +24,8 @@ pub struct Fleet {
     pub away: BTreeMap<NodeId, u64>,
     /// This node.
     pub me: NodeId,
-    /// When this node started. It may not have received earlier changes yet.
+    /// When this node's agent started. Changes made before then might not have been synced to it
+    /// yet.
     pub started_ms: u64,
     /// The current time.
     pub now_ms: u64,
@@ -70,8 +71,9 @@ impl Fleet {
         )
     }
 
-    /// Returns the cost of an order, in percent. It is scaled up in a partition, so that each side
-    /// spends only its share of the budget.
+    /// Returns the rate-limit cost of one order, in percent of a token. The cost grows with the
+    /// share of offline members, so that each side of a partition spends only its share of the
+    /// budget.
     pub(super) fn weight(&self) -> u64 {
         (100 * self.roster.count() / self.present().count().max(1)) as u64
     }

@@ -20,7 +20,7 @@ pub(crate) fn stored_key(record: &Document) -> Option<(String, &SignedChange)> {
     imported.into_iter().find(|(id, _)| *id == in_force)
 }
 
-/// Returns the id of the key that an edit of a record imports.
+/// If `edit` writes a user-imported key to a certificate's record, returns that key's ID.
 pub(crate) fn key_in_edit(edit: &Edit) -> Option<String> {
     id_of(edit.set.get(ISSUED)?)
 }

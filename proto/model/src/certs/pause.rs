@@ -16,8 +16,8 @@ use super::{HOUR_MS, digest};
 /// Path prefix of pause records.
 pub(super) const PAUSES: &str = "@cert-pause/";
 
-/// Maximum time for which one CA response pauses other requests, in milliseconds. The response may
-/// concern a single name only.
+/// Maximum time for which one `Retry-After` response pauses an account's other requests, in
+/// milliseconds. The pause is capped because the CA might have meant it for a single name only.
 pub(super) const PAUSE_MAX_MS: u64 = 3 * HOUR_MS;
 
 /// Maximum stored length of the CA's message, in characters.
@@ -57,7 +57,7 @@ impl CaRequestKind {
     }
 }
 
-/// The latest pauses of one account.
+/// The latest backoff that the CA requested for one account, for each kind of request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pauses {
     account: Option<Pause>,

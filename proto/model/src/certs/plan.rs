@@ -13,15 +13,16 @@ use super::{DAY_MS, DIRECTORIES, Fleet, Limit, Limits, Shape, Spec};
 pub struct Plan {
     /// The number of certificates needed.
     pub certificates: u64,
-    /// How many of them still have to be ordered.
+    /// The number of certificates that still have to be ordered.
     pub orders: u64,
     /// The names in one of the certificates, as an example.
     pub example: Vec<String>,
-    /// For each rate limit, the most constrained subject. Empty if the issuer has no known limits.
+    /// For each rate limit, the account, domain or name set that has to wait longest. Empty if the
+    /// issuer has no known limits.
     pub costs: Vec<Cost>,
     /// Time until the rate limits allow the last order, in seconds.
     pub seconds: u64,
-    /// The same time in whole days.
+    /// Time until the rate limits allow the last order, in whole days.
     pub days: u64,
     /// A suggestion that needs fewer orders, if there is one.
     pub cheaper: Option<String>,
@@ -43,8 +44,8 @@ pub struct Cost {
 }
 
 impl Fleet {
-    /// Estimates the cost of a spec for its members, or for `nodes` nodes. If the account is
-    /// unknown, the limits of Let's Encrypt apply.
+    /// Estimates the rate-limit cost of a spec for the members that it covers, or for `nodes` nodes
+    /// if given. If the account is unknown, the limits of Let's Encrypt apply.
     ///
     /// # Errors
     /// A message if the names are invalid.
@@ -67,7 +68,8 @@ impl Fleet {
                 name => Some(name.replace("{node}", &format!("node-{number}")).to_lowercase()),
             };
             let names: BTreeSet<_> = spec.names.iter().filter_map(named).collect();
-            // An address that is not known yet shares no limit with another one.
+            // A future node's address is not known yet. Use a unique placeholder, so that it shares
+            // no rate limit with another address.
             let is_by_address = spec.shape == Shape::Address || names.len() < spec.names.len();
             let address = is_by_address.then(|| format!("the address of node-{number}"));
             sets.push(names.into_iter().chain(address).collect());

@@ -10,7 +10,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A document under `acme/plugins/`. Its secrets remain sealed.
+/// A challenge plugin, parsed from a document under `acme/plugins/`. Its secret fields stay
+/// encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Plugin {
@@ -43,7 +44,7 @@ pub struct Plugin {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case", rename_all_fields = "kebab-case")]
 pub enum Method {
-    /// http-01 on port 80, which the helper opens.
+    /// http-01 served by the agent on port 80, which the privileged helper opens for it.
     Standalone,
     /// http-01 with files served by an existing web server.
     Webroot {

@@ -15,8 +15,8 @@ const SPENT_MAX: usize = 256;
 const MESSAGE_CHARS_MAX: usize = 2000;
 
 impl<'f> CertCase<'f> {
-    /// Returns the order for a new attempt by this node. It resumes the existing order at the CA if
-    /// the subject is unchanged.
+    /// Returns the order entry for a new attempt by this node. It resumes the existing order at the
+    /// CA if the names, issuer and key are unchanged.
     pub fn queued_order(&self, key: &Key, attempt: u64) -> Order {
         let (before, subject) = (self.record.order.as_ref(), self.subject(key));
         Order {
@@ -41,10 +41,12 @@ impl<'f> CertCase<'f> {
         Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
     }
 
-    /// Returns the entry for an attempt that failed at `at_ms`. `pause_ms` is as in [`FailedAttempt`].
+    /// Returns the record entry for an attempt that failed at `at_ms`. `pause_ms` is the end of the
+    /// pause that the CA requested, or 0 if it requested none.
     pub fn failure_entry(&self, message: &str, at_ms: u64, pause_ms: u64) -> FailedAttempt {
         let count = self.last_failure().map_or(1, |before| before.count.saturating_add(1));
-        // Retries are most frequent around the certificate's expiry.
+        // The retry delay shrinks as the certificate's expiry gets closer, so pass the distance to
+        // the expiry.
         let left_ms = self.record.issued.as_ref().map(|it| it.leaf.until_ms.abs_diff(at_ms));
         FailedAttempt {
             words: message.chars().take(MESSAGE_CHARS_MAX).collect(),
@@ -58,8 +60,9 @@ impl<'f> CertCase<'f> {
         }
     }
 
-    /// Returns the renewal ID that an order may name as `replaces`. Only the issuing CA and account
-    /// know it.
+    /// Returns the current certificate's renewal ID, for the `replaces` field of a new order (RFC
+    /// 9773). Returns `None` if the names, CA or account have changed, because only the issuing CA
+    /// and account know the ID.
     pub fn replaced_renewal_id(&self) -> Option<&'f str> {
         let issued = self.record.issued.as_ref()?;
         let is_same = self.source().is_ok_and(|source| source == issued.source);
@@ -70,8 +73,9 @@ impl<'f> CertCase<'f> {
             .filter(|_| is_same && issued.ordered == digest(&self.names))
     }
 
-    /// Returns the rate-limit buckets that the next certificate is charged to. A renewal uses only
-    /// that of its name set, and none inside the CA's renewal window.
+    /// Returns the rate-limit buckets that the next certificate is charged to. A renewal is charged
+    /// only to the bucket for its exact set of names, and to none if it happens inside the CA's
+    /// renewal window.
     pub fn buckets(&self) -> Vec<Bucket> {
         let (Some(account), Ok(names)) = (self.spec.account(), &self.names) else {
             return Vec::new();

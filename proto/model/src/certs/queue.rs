@@ -18,19 +18,19 @@ use super::{
 /// Maximum number of concurrent orders per account.
 const OPEN_MAX: usize = 16;
 
-/// Number of standbys for the coordinator. Each waits `STANDBY_DELAY_MS` longer than the node
-/// before it.
+/// Number of standby nodes that write order permits if the account's coordinator does not. Each
+/// waits `STANDBY_DELAY_MS` longer than the node ranked before it.
 const STANDBYS: usize = 2;
 const STANDBY_DELAY_MS: u64 = 20 * SECOND_MS;
 
-/// Maximum time for which a key rollover blocks orders, in milliseconds. A stuck rollover leaves
-/// the old key in use.
+/// Maximum time for which an account key rollover blocks orders, in milliseconds. After that,
+/// orders proceed with the old key, which a stuck rollover leaves valid.
 const ROLLOVER_MAX_MS: u64 = 5 * MINUTE_MS;
 
-/// An order that waits for its permit.
+/// An order that waits for permission to be sent to the CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuedOrder {
-    /// The certificate's slot.
+    /// Identifies the certificate.
     pub slot: Slot,
     /// The attempt ID.
     pub attempt: u64,
@@ -45,9 +45,10 @@ pub enum OrderBlocker {
     Account,
     /// The CA requested a pause until this time, with this message.
     Paused(u64, String),
-    /// A rate limit is exhausted for this subject until this time.
+    /// A rate limit is exhausted. Holds the time at which it frees up, the limit, and the account,
+    /// domain or name that it applies to.
     Limit(u64, Limit, String),
-    /// Too many orders are open, or one for the same name.
+    /// Too many orders are open, or another open order covers the same name.
     Busy,
 }
 
@@ -138,7 +139,7 @@ impl Fleet {
         })
     }
 
-    /// Returns the failure in a record, if this account's CA caused it.
+    /// Returns the record's latest failure if the CA responded to it by pausing this account.
     pub(super) fn pause_in<'r>(
         &self,
         record: &'r Record,
@@ -149,8 +150,9 @@ impl Fleet {
         })
     }
 
-    /// Returns the active pause, if any, and the maximum number of open orders. After a pause, a
-    /// single order goes first.
+    /// Returns the pause that the CA imposed on the account's orders, if still active, and the
+    /// maximum number of open orders. After a pause, that maximum is 1 until a certificate has been
+    /// issued.
     fn pause(&self, account: &str) -> (Option<OrderBlocker>, usize) {
         let Some((until_ms, message)) = self.pause_of_orders(account) else {
             return (None, OPEN_MAX);
@@ -171,7 +173,8 @@ impl Fleet {
             self.catalog.pauses.get(account).and_then(|pauses| pauses.latest(kind, directory));
         let own = own.filter(|(at_ms, ..)| self.is_credible(*at_ms));
         let own = own.map(|(_, until_ms, message)| (until_ms, message));
-        // A possibly compromised key must be replaceable even while orders are paused.
+        // A pause on orders does not block account requests, because a compromised account key must
+        // be replaceable at any time.
         let of_orders = self.pause_of_orders(account).filter(|_| kind == CaRequestKind::Window);
         let (until_ms, message) = own.max(of_orders).filter(|(until, _)| *until > self.now_ms)?;
         Some((Duration::from_millis(until_ms - self.now_ms), message))
@@ -203,12 +206,13 @@ impl Fleet {
         })
     }
 
-    /// Returns when this node may write the permit of an order that has been eligible since
-    /// `since_ms`, or `None` if it leaves that to others. `rank` is its [rank](Self::rank) for the
-    /// account.
+    /// Returns when this node is allowed to write the permit for an order that has been eligible
+    /// since `since_ms`, or `None` if it leaves that to other nodes. `rank` is this node's
+    /// [rank](Self::rank) for the account.
     ///
-    /// The coordinator goes first, then its standbys, and finally each node permits its own orders,
-    /// because an online coordinator may run an older version or have a full disk.
+    /// The coordinator (rank 0) goes first, then its standbys, and finally each node permits its
+    /// own orders. The fallbacks are needed because an online coordinator could run an older
+    /// version or have a full disk.
     pub fn permit_due_ms(&self, rank: usize, slot: &Slot, since_ms: u64) -> Option<u64> {
         let order = self.catalog.record(slot).order.as_ref();
         let may = rank <= STANDBYS || order.is_some_and(|order| order.holder == self.me);
@@ -216,7 +220,7 @@ impl Fleet {
     }
 }
 
-/// The budget, names and slots taken by open orders.
+/// The rate-limit budget, names and concurrency slots that an account's open orders use.
 struct OpenOrders {
     budget: Budget,
     names: BTreeSet<String>,

@@ -17,7 +17,8 @@ use super::{
 /// Time without progress after which an order counts as stalled, in milliseconds.
 const STALL_MS: u64 = 10 * MINUTE_MS;
 
-/// Time allowed for a returning node's records to arrive, in milliseconds.
+/// Time allowed for the certificate records of a node that came back online to sync, in
+/// milliseconds.
 const CATCHING_UP_MS: u64 = 5 * SECOND_MS;
 
 /// A node's next action for a certificate.
@@ -29,9 +30,9 @@ pub enum NextAction {
     MakeKey,
     /// Share the current key with nodes that were added to the spec.
     ShareKey,
-    /// Commit the intent to order.
+    /// Record a queued order in the replica, where it waits for a permit.
     Enqueue,
-    /// Work on the order, which has a permit.
+    /// Process the order with the CA. The rate limits have allowed it.
     Order,
     /// Close an order that is not needed any more.
     Cancel,
@@ -46,7 +47,7 @@ pub enum NextAction {
 pub enum Reason {
     /// No certificate has been issued.
     Missing,
-    /// A user requested one, or revoked the current one.
+    /// A user requested a renewal, or revoked the current certificate.
     Asked,
     /// The settings changed, or a node that has the key is no longer listed.
     Changed,
@@ -59,7 +60,7 @@ pub enum Reason {
 pub struct CertCase<'f> {
     /// The cluster state.
     pub fleet: &'f Fleet,
-    /// The certificate's slot.
+    /// Identifies the certificate.
     pub slot: Slot,
     /// The desired state.
     pub spec: &'f Spec,
@@ -72,7 +73,7 @@ pub struct CertCase<'f> {
 }
 
 impl Fleet {
-    /// Returns the state of a slot's certificate, or `None` if no spec covers it.
+    /// Returns the spec and progress of one certificate, or `None` if no spec covers it.
     pub fn case(&self, slot: &Slot) -> Option<CertCase<'_>> {
         self.case_with(slot, self.catalog.spec(&slot.name).ok()?)
     }
@@ -134,7 +135,7 @@ impl<'f> CertCase<'f> {
     }
 
     /// Returns the pending revocation or key sharing for the current certificate, if this node is
-    /// its maintainer.
+    /// responsible for it ([`Self::is_maintainer`]).
     fn maintenance_action(&self) -> Option<NextAction> {
         let key = &self.record.issued.as_ref()?.key;
         let is_asked = self.record.revocation_outcome() == Some(&Outcome::Asked);
@@ -206,12 +207,14 @@ impl<'f> CertCase<'f> {
 
     /// Returns why a new certificate is needed, and from when.
     pub fn renewal_need(&self) -> (Reason, u64) {
-        // The writer's clock may be ahead, which must not delay the work.
+        // Cap the change time at the present, so that a writer whose clock is ahead cannot delay
+        // the renewal.
         let since_ms = self.changed_ms().min(self.fleet.now_ms);
         let Some(issued) = &self.record.issued else { return (Reason::Missing, since_ms) };
         let has_other_source = issued.source != Source::Imported
             && self.source().is_ok_and(|source| source != issued.source);
-        // The internal CA signed with a clock that was ahead, so the certificate is not valid yet.
+        // Detect a certificate that is not valid yet because the internal CA signed it with a clock
+        // that was ahead.
         let is_early = matches!(issued.source, Source::Internal { .. })
             && !self.fleet.is_credible(issued.leaf.from_ms);
         if self.renewal_requested_ms() > issued.fulfils
@@ -238,7 +241,8 @@ impl<'f> CertCase<'f> {
         if let (Reason::Age, Some(issued)) = (reason, &self.record.issued)
             && 2 * away > self.nodes.len()
         {
-            // A CA that asks for renewal this early is about to revoke the certificate.
+            // If the CA wants a renewal before 45% of the lifetime, it is probably about to revoke
+            // the certificate, so wait one day at most.
             let latest_ms = if due_ms < issued.leaf.at_ms(450) {
                 due_ms.saturating_add(DAY_MS)
             } else {
@@ -250,9 +254,10 @@ impl<'f> CertCase<'f> {
         due_ms.max(pause_ms).max(self.last_failure().map_or(0, |failure| failure.retry_ms))
     }
 
-    /// Returns when this node may begin a renewal after a member came back at `returned_ms`. When a
-    /// partition heals, the other side is online before its records arrive, and it may have renewed
-    /// a shared certificate. A non-urgent renewal therefore waits for them.
+    /// Returns the earliest time at which this node can begin a renewal after a member came back at
+    /// `returned_ms`. When a partition heals, the other side appears online before its records
+    /// arrive, and it might already have renewed a shared certificate. A non-urgent renewal
+    /// therefore waits for those records.
     pub fn caught_up_ms(&self, returned_ms: u64) -> u64 {
         let can_wait = self.nodes.len() > 1 && self.renewal_need().0 == Reason::Age;
         let issued = self.record.issued.as_ref().filter(|_| can_wait);
@@ -268,13 +273,13 @@ impl<'f> CertCase<'f> {
         self.record.trouble.as_ref().filter(counts)
     }
 
-    /// Returns the latest failure, if the current account's CA caused it.
+    /// Returns the latest failure if the CA responded to it by pausing the current account.
     pub fn pause(&self) -> Option<&'f FailedAttempt> {
         self.fleet.pause_in(self.record, self.spec.account()?)
     }
 
-    /// Returns the key for the next certificate, if it has the right type and exactly the listed
-    /// nodes have it.
+    /// Returns the key prepared for the next certificate, if it has the right type and exactly the
+    /// nodes listed in the spec have it.
     pub fn next_key(&self) -> Option<&'f Key> {
         let fits = |key: &&Key| {
             key.kind == Some(self.spec.key_type)
@@ -285,7 +290,8 @@ impl<'f> CertCase<'f> {
         self.record.next.as_ref().filter(fits)
     }
 
-    /// Returns the listed nodes for which this node can seal a key.
+    /// Returns the certificate's nodes for which this node can encrypt a private key: itself, and
+    /// those that have published a public encryption key.
     pub fn recipients(&self) -> BTreeSet<NodeId> {
         let Fleet { me, roster, .. } = self.fleet;
         let can =
@@ -293,7 +299,8 @@ impl<'f> CertCase<'f> {
         self.nodes.iter().filter(can).copied().collect()
     }
 
-    /// Returns when a stalled order may be taken over. Never, while it waits for its permit.
+    /// Returns the time at which the order counts as stalled, so that another node can take it
+    /// over. Returns `u64::MAX` while the order waits for its permit.
     pub(super) fn stalls_ms(&self) -> u64 {
         let (Some(order), Some(permit)) = (&self.record.order, self.record.permit) else {
             return u64::MAX;
@@ -302,7 +309,8 @@ impl<'f> CertCase<'f> {
         if self.fleet.is_credible(stepped_ms) { stepped_ms + self.attempt_timeout_ms() } else { 0 }
     }
 
-    /// Returns the timeout of an attempt, in milliseconds. A hook may take a minute per DNS record.
+    /// Returns the timeout of an attempt, in milliseconds. It includes one minute per DNS record,
+    /// because a DNS hook can take that long.
     pub fn attempt_timeout_ms(&self) -> u64 {
         let Some(plugin) = self.plugin() else { return STALL_MS };
         let records = self.names.iter().flatten().filter(|_| plugin.is_dns()).count() as u64;

@@ -26,7 +26,8 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Returns the slot of the same spec for another node.
+    /// Returns the identifier of the same spec's certificate for another node, or of the shared one
+    /// for `None`.
     #[must_use]
     pub fn of(&self, node: Option<NodeId>) -> Self {
         Self { name: self.name.clone(), node }
@@ -66,11 +67,12 @@ pub struct Record {
     pub issued: Option<Issued>,
     /// The key for the next certificate.
     pub next: Option<Key>,
-    /// The node that wrote that key, and so knows it.
+    /// The node that wrote the next certificate's key, and therefore knows it.
     pub next_by: Option<NodeId>,
     /// The order for the next certificate.
     pub order: Option<Order>,
-    /// The coordinator's permit for the order's current attempt.
+    /// The rate-limit clearance for the order's current attempt, written by the account's
+    /// coordinating node.
     pub permit: Option<Permit>,
     /// The latest failure since the last certificate.
     pub trouble: Option<FailedAttempt>,
@@ -86,7 +88,7 @@ pub struct Record {
     pub renew: u64,
     /// When a user last requested a retry.
     pub retry: u64,
-    /// The deployment status. Only in a node's record.
+    /// The deployment status on one node. Set only in per-node records.
     pub deployed: Option<Deployed>,
     /// When the record changed last.
     pub changed_ms: u64,
@@ -165,11 +167,11 @@ fn newest(document: &Document) -> Option<(Issued, &Value)> {
     newest.map(|(issued, material, _)| (issued, material))
 }
 
-/// The private key and chain of a shared certificate. Those of a per-node certificate stay on that
-/// node's disk.
+/// The private key and chain of a shared certificate. A per-node certificate keeps its key and
+/// chain on that node's disk instead.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Material {
-    /// The private key in PEM, sealed for the listed nodes.
+    /// The private key in PEM, encrypted for the nodes that receive the certificate.
     pub key: Option<Envelope>,
     /// The leaf and the certificates that lead to its root, in PEM.
     pub chain: Option<String>,
@@ -217,18 +219,21 @@ pub struct Leaf {
 pub struct Issued {
     /// The certificate's details.
     pub leaf: Leaf,
-    /// The hash of the names that were ordered. Some CAs add a name.
+    /// The hash of the names that were ordered. Stored separately because some CAs add a name to
+    /// the certificate.
     pub ordered: u64,
-    /// Its key.
+    /// The certificate's key.
     pub key: Key,
     /// The issuer.
     pub source: Source,
     /// When the certificate was received.
     pub at_ms: u64,
-    /// The request for a renewal that it fulfils ([`Record::renew`]).
+    /// The time of the latest user request for a renewal ([`Record::renew`]) that this certificate
+    /// fulfils.
     pub fulfils: u64,
-    /// Number of consecutive earlier certificates that the CA wanted renewed in the first third of
-    /// their lifetime.
+    /// Number of consecutive earlier certificates for which the CA requested renewal within the
+    /// first third of their lifetime. Used to back off from a CA that always requests early
+    /// renewal.
     #[serde(default)]
     pub hurried: u32,
 }
@@ -266,7 +271,7 @@ pub struct Order {
     pub attempt: Option<u64>,
     /// The last completed step.
     pub step: Step,
-    /// When that step was completed.
+    /// When the last step was completed.
     pub at_ms: u64,
     /// The hash of the names, source and key. An order is resumed only if it still matches.
     pub subject: u64,
@@ -274,7 +279,8 @@ pub struct Order {
     pub replaces: Option<String>,
     /// The order's URL at the CA.
     pub url: Option<String>,
-    /// The challenges that may be published, so that any node can withdraw them.
+    /// The challenges that might currently be published. Recorded so that any node can withdraw
+    /// them.
     pub challenges: Vec<Challenge>,
 }
 
@@ -319,10 +325,10 @@ impl Step {
     ];
 }
 
-/// The coordinator's confirmation that an attempt fits the rate limits.
+/// Confirmation by the account's coordinating node that an order attempt fits the CA's rate limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
-    /// The attempt.
+    /// The ID of the permitted attempt.
     pub attempt: u64,
     /// When the permit was granted.
     pub at_ms: u64,
@@ -331,13 +337,13 @@ pub struct Permit {
 /// A failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedAttempt {
-    /// The error message, including the CA's own.
+    /// The error message, including any text returned by the CA.
     pub words: String,
     /// How many attempts have failed in a row.
     pub count: u32,
-    /// When this one failed.
+    /// When this attempt failed.
     pub at_ms: u64,
-    /// When the next one is due.
+    /// When the next attempt is due.
     pub retry_ms: u64,
     /// End of the pause requested by the CA, or 0 if the CA was not the cause.
     pub pause_ms: u64,
@@ -392,6 +398,6 @@ pub struct Deployed {
     pub subject: u64,
     /// As in [`FailedAttempt`].
     pub basis: u64,
-    /// The error of that attempt, if it failed.
+    /// The error of the last deployment attempt, if it failed.
     pub fault: Option<String>,
 }

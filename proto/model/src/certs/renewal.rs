@@ -28,13 +28,15 @@ impl Issued {
             None => (leaf.at_ms(usual - 10), leaf.at_ms(usual + 10)),
         };
         let moment = from + digest(&leaf.serial) % until.saturating_sub(from).max(1);
-        // A wrong window must not let the certificate expire. Each consecutive early window
-        // quadruples the minimum age, until the window is effectively ignored.
+        // Clamp the time, so that a wrong window from the CA can neither let the certificate expire
+        // nor cause constant renewals. Each consecutive early window quadruples the minimum
+        // certificate age, until the window is effectively ignored.
         let least = 4u64.saturating_pow(self.hurried).min(usual - 10);
         moment.max(self.at_ms.saturating_add(leaf.life_ms() / 1000 * least)).min(leaf.at_ms(900))
     }
 
-    /// Returns the next certificate's [`hurried`](Self::hurried) count, given this one's window.
+    /// Returns the count of consecutive early renewal requests ([`hurried`](Self::hurried)) for the
+    /// next certificate, given this certificate's renewal window.
     pub(super) fn next_early_renewal_count(&self, window: Option<&Window>) -> u32 {
         let is_hurried = window.is_some_and(|window| window.from_ms < self.leaf.at_ms(333));
         if is_hurried { self.hurried.saturating_add(1) } else { 0 }

@@ -109,14 +109,15 @@ pub struct Files {
     pub mode: String,
     /// Whether to overwrite files that peerage did not write.
     pub adopt: bool,
-    /// The allowlisted command that makes a service reload the files.
+    /// The name of the command, from the host's allowlist, that makes a service reload the files.
     pub reload: Option<String>,
-    /// The host and port that must serve the certificate afterwards.
+    /// The host and port to probe after deployment, to verify that it serves the certificate.
     pub check: Option<String>,
 }
 
 impl Spec {
-    /// Whether a member gets the certificate. Unaccepted members get no keys.
+    /// Whether a member gets the certificate. A member that awaits acceptance, because it joined
+    /// beyond an invitation's use limit, gets none.
     pub fn is_for(&self, member: &Member, roster: &Roster) -> bool {
         self.nodes.as_ref().is_none_or(|nodes| nodes.contains(&member.id))
             && member.is_current()
@@ -180,7 +181,8 @@ impl Spec {
         let mut hosts: Vec<_> = member.addresses.iter().map(|at| canonical(&at.host())).collect();
         if self.account().is_some() {
             hosts.retain(|host| host.parse::<IpAddr>().is_ok());
-            // A public CA cannot reach private addresses. A node that has no others uses a private CA.
+            // Drop private addresses, which a public CA cannot reach. If the node has only private
+            // addresses, keep them and assume that the CA is private too.
             if !hosts.iter().all(|host| Authority::is_private(host)) {
                 hosts.retain(|host| !Authority::is_private(host));
             }

@@ -20,7 +20,7 @@ pub fn node(n: u8) -> NodeId {
     Keypair::from_seed([n; 32]).node_id()
 }
 
-/// Members with an account at Let's Encrypt and a plugin.
+/// A test cluster with a Let's Encrypt account and an http-01 plugin.
 pub struct CertFixture {
     pub(super) replica: Replica,
     /// The number of members.

@@ -74,7 +74,8 @@ fn renewals_spread_over_window_and_survive_bad_ones() {
     assert!(by(u64::MAX, u64::MAX) < leaf.until_ms);
 }
 
-/// Without backoff, such a CA causes an order every two hours indefinitely.
+/// A CA whose renewal window always opens immediately would otherwise cause an order every two
+/// hours indefinitely.
 #[test]
 fn always_early_renewal_window_is_backed_off() {
     let mut world = CertFixture::of(1);

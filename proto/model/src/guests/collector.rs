@@ -13,7 +13,7 @@ use super::engine::{Engine, Health, Source, SourceStatus};
 use super::guest::{Guest, GuestKey, State};
 use super::inventory::{GUESTS_MAX, Inventory, SOURCES_MAX};
 
-/// Maximum number of systemd-managed containers remembered per source.
+/// Maximum number of systemd-managed containers remembered per engine instance.
 const UNITS_MAX: usize = 500;
 
 /// Maximum encoded size of an inventory's guests, in bytes. Together with their load samples they
@@ -58,11 +58,12 @@ pub struct Network {
 #[derive(Debug, Default)]
 pub struct GuestCollector {
     sources: BTreeMap<Source, SourceState>,
-    /// The containers run by systemd units, as they are shown while the unit is stopped. Most such
-    /// units remove their container on stop, so it could not be started again without this entry.
+    /// For each container run by a systemd unit, the entry to show while the unit is stopped. Most
+    /// such units remove their container on stop, so without this entry users could not start it
+    /// again.
     units: BTreeMap<GuestKey, Guest>,
-    /// The guests from before the agent started, each with the time at which it was last confirmed.
-    /// Used for an engine that fails from the start.
+    /// The guests saved by the agent's previous run, each with the time at which it was last
+    /// confirmed. They are shown for an engine that has not responded since the agent started.
     earlier: Vec<(Guest, u64)>,
 }
 
@@ -82,7 +83,7 @@ impl GuestCollector {
         Self { sources: BTreeMap::new(), units, earlier }
     }
 
-    /// Applies a source's report. Returns whether the inventory may have changed.
+    /// Applies an engine's report. Returns `false` if the inventory is certainly unchanged.
     pub fn apply_report(&mut self, source: Source, report: Report, now_ms: u64) -> bool {
         let status =
             |health, why| SourceStatus { source, health, why, known_ms: None, running: None };
@@ -127,7 +128,8 @@ impl GuestCollector {
         true
     }
 
-    /// Records the number of running guests of each source that cannot be queried.
+    /// Records the number of running guests for each engine that cannot be queried. `running`
+    /// supplies that number.
     pub fn count_unqueryable(&mut self, running: impl Fn(Source) -> Option<u32>) {
         for SourceState { status, .. } in self.sources.values_mut() {
             status.running = running(status.source).filter(|_| status.health.is_unqueryable());
@@ -171,7 +173,8 @@ impl GuestCollector {
             }
             guest
         };
-        // Any user can create rootless containers and start QEMU, so these are dropped first.
+        // Order rootless containers and unmanaged QEMU processes last, so that they are dropped
+        // first if the inventory is too large. Any local user can create them.
         let mut all: Vec<&Guest> =
             others.iter().copied().chain(self.units().filter(is_missing)).collect();
         all.sort_by_key(|guest| guest.user.is_some());

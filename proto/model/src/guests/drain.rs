@@ -13,8 +13,8 @@ pub struct Plan<'i> {
     pub stops: Vec<&'i Guest>,
     /// The guests left running, each with the reason.
     pub leaves: Vec<(&'i Guest, &'static str)>,
-    /// Reasons why guests in neither list may be running. If there are any, the node does not count
-    /// as drained.
+    /// Reasons why guests in neither list might be running, such as an engine that does not
+    /// respond. If there are any, the node does not count as drained.
     pub unseen: Vec<String>,
 }
 

@@ -80,7 +80,7 @@ impl fmt::Display for Engine {
     }
 }
 
-/// One engine on one host. Each user's rootless Podman is a source of its own.
+/// One instance of an engine on a host. Each user's rootless Podman is a separate instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Source {
     /// The engine.
@@ -141,7 +141,7 @@ impl Health {
         }
     }
 
-    /// Whether the engine cannot be queried at all. Its guests may still be running.
+    /// Whether the engine cannot be queried at all. Its guests might still be running.
     pub const fn is_unqueryable(self) -> bool {
         matches!(self, Self::Denied | Self::Absent)
     }
@@ -152,10 +152,10 @@ impl Health {
     }
 }
 
-/// The status of a source.
+/// The status of one engine instance on a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceStatus {
-    /// The source.
+    /// The engine instance.
     pub source: Source,
     /// The engine's health.
     pub health: Health,

@@ -35,15 +35,15 @@ pub enum GuestRpcRequest {
     },
     /// Requests the history of one of the peer's guests.
     Detail(GuestKey),
-    /// Asks the peer to store a copy of an inventory.
+    /// Asks the peer to store a copy of a node's guest inventory.
     Keep {
         /// The inventory of the requester, or of a dead node.
         inventory: Box<SignedInventory>,
-        /// Milliseconds since its node last confirmed it.
+        /// Milliseconds since the node that the inventory describes last confirmed it.
         age_ms: u64,
     },
-    /// Asks whether the peer still stores an inventory. If sent by its own node, it also confirms
-    /// that the inventory is current.
+    /// Asks whether the peer still stores a copy of an inventory. If the sender is the node that
+    /// the inventory describes, this also confirms that the copy is current.
     Renew {
         /// The inventory's node.
         node: NodeId,
@@ -83,7 +83,7 @@ pub enum GuestRpcResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Update {
-    /// Unchanged.
+    /// The inventory is unchanged.
     Same,
     /// An incremental update.
     Delta(Delta),

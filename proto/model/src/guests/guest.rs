@@ -167,9 +167,9 @@ impl fmt::Display for Manager {
 /// Identifies a guest on its node, including in permissions and tags.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GuestKey {
-    /// Its engine.
+    /// The guest's engine.
     pub engine: Engine,
-    /// As [`Guest::key`].
+    /// The guest's stable key within its engine: a VM ID or container name. See [`Guest::key`].
     pub key: String,
 }
 
@@ -183,7 +183,7 @@ impl fmt::Display for GuestKey {
 /// constantly.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guest {
-    /// Its engine.
+    /// The engine that runs the guest.
     pub engine: Engine,
     /// The local user whose rootless engine runs the guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -195,7 +195,7 @@ pub struct Guest {
     pub name: String,
     /// Whether it is a VM or a container.
     pub kind: Kind,
-    /// Its state.
+    /// The guest's state.
     pub state: State,
     /// The engine's own status string.
     pub word: String,
@@ -220,7 +220,7 @@ pub struct Guest {
     /// The tags stored in the engine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
-    /// The [`machine_id_hash`] of its UUID.
+    /// The [`machine_id_hash`] of the guest's UUID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<u64>,
     /// Whether the engine deletes the guest when it stops, so that it cannot be restarted.
@@ -275,7 +275,7 @@ impl Guest {
         }
     }
 
-    /// Returns the source that lists this guest.
+    /// Returns the engine instance that lists this guest.
     pub fn source(&self) -> Source {
         Source { engine: self.engine, user: self.user }
     }

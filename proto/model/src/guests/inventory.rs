@@ -15,11 +15,11 @@ use super::guest::{Guest, GuestKey, Kind, State, hash, mac, sanitize};
 /// Maximum number of guests per node.
 pub const GUESTS_MAX: usize = 2_000;
 
-/// Maximum numbers of sources and of host MAC addresses per node.
+/// Maximum number of engine instances per node.
 pub(super) const SOURCES_MAX: usize = 48;
 const MACS_MAX: usize = 32;
 
-/// Maximum length of a source's error message, in bytes.
+/// Maximum length of an engine's error message, in bytes.
 const WHY_BYTES_MAX: usize = 400;
 
 /// All guests of one node, and the health of its engines.
@@ -32,7 +32,8 @@ pub struct Inventory {
     pub sources: Vec<SourceStatus>,
     /// The host's MAC addresses, used to detect that it is itself a guest of another node.
     pub macs: Vec<String>,
-    /// The host's [`machine_id_hash`](super::machine_id_hash), for the same purpose.
+    /// The host's [`machine_id_hash`](super::machine_id_hash), used to detect that the host is
+    /// itself a guest of another node.
     pub machine: Option<u64>,
 }
 
@@ -74,7 +75,7 @@ impl Inventory {
         Some(&self.guests[self.position(key.engine, &key.key)?])
     }
 
-    /// Returns the status of a source.
+    /// Returns the status of an engine instance.
     pub fn status(&self, source: Source) -> Option<&SourceStatus> {
         self.sources.iter().find(|status| status.source == source)
     }
@@ -88,8 +89,8 @@ impl Inventory {
         self.guests.iter().map(|guest| (guest.clone(), true_ms(guest))).collect()
     }
 
-    /// Returns a hash of the inventory. Only its own node computes it, because another version
-    /// would omit unknown fields.
+    /// Returns a hash of the inventory. Only the node that the inventory describes should compute
+    /// it: a node of another version would drop unknown fields and get a different hash.
     pub fn digest(&self) -> u64 {
         hash(&codec::encode(self))
     }
@@ -121,7 +122,8 @@ impl Inventory {
         }
     }
 
-    /// Applies a delta. Applying the delta from `earlier` to `later` to `earlier` gives `later`.
+    /// Returns a copy of this inventory with the delta applied. The inverse of
+    /// [`Self::delta_since`].
     #[must_use]
     pub fn with_delta(&self, Delta { mut changed, gone, rest }: Delta) -> Self {
         let mut stays = vec![true; self.guests.len()];
@@ -148,7 +150,7 @@ fn sort_key(guest: &Guest) -> (Engine, &str) {
 /// The guest counts of a node, distributed with its node metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Summary {
-    /// As [`Inventory::digest`].
+    /// The hash of the full inventory ([`Inventory::digest`]).
     #[serde(skip)]
     pub digest: u64,
     /// The number of VMs.
@@ -186,11 +188,13 @@ impl Summary {
 pub struct SignedInventory {
     /// The node whose inventory it is.
     pub node: NodeId,
-    /// The revision: the node's boot counter, and a counter within that boot.
+    /// The inventory's revision: the number of times that the node's agent has started, and a
+    /// counter within that run.
     pub edition: (u64, u64),
-    /// As [`Inventory::digest`].
+    /// The hash of the inventory ([`Inventory::digest`]).
     pub digest: u64,
-    /// The signing time by its node's clock, in milliseconds since the Unix epoch.
+    /// The signing time according to the signing node's clock, in milliseconds since the Unix
+    /// epoch.
     pub at_ms: u64,
     bytes: ByteBuf,
     signature: ByteArray<SIGNATURE_LEN>,

@@ -56,7 +56,7 @@ pub struct Maintenance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// The node is marked as in maintenance, without a drain.
+    /// The node is marked as in maintenance, but its guests are left running.
     Marked,
     /// The node's guests are being stopped.
     Draining,
@@ -91,7 +91,7 @@ pub struct DrainedGuest {
     pub guest: GuestKey,
     /// The guest's name.
     pub name: String,
-    /// The user whose rootless engine runs it.
+    /// The local user whose rootless engine runs the guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<u32>,
 }
@@ -268,7 +268,8 @@ impl DrainedGuest {
         (Maintenance::path(node), set_field_edit(&self.field(), json!(self)))
     }
 
-    /// Returns the edit that removes the record once the guest is running again.
+    /// Returns the edit that removes this guest from the list of stopped guests, once it is running
+    /// again.
     pub fn end(&self, node: &NodeId) -> (Path, Edit) {
         let unset = Field::named(&self.field()).into_iter().collect();
         (Maintenance::path(node), Edit { unset, ..Edit::default() })

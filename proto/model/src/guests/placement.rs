@@ -19,32 +19,37 @@ use rand::{Rng, RngExt};
 /// Number of members that hold a replica of each inventory.
 pub const REPLICA_COUNT: usize = 3;
 
-/// Number of members queried for the inventory of a dead node. Exceeds the replica count because
-/// nodes may disagree on which members are alive.
+/// Number of members queried for the guest inventory of a dead node. It is larger than
+/// [`REPLICA_COUNT`] because nodes can disagree on which members are alive, and thus on which ones
+/// hold the replicas.
 pub const QUERY_FANOUT: usize = 5;
 
-/// Rate limit for sending one inventory to one holder: once per 30 s, with a small burst.
+/// Rate limit for sending one node's inventory to one member that stores a replica: once per 30 s,
+/// with a small burst.
 const SEND_RATE_LIMIT: RateLimit = RateLimit { per_second: 1.0 / 30.0, burst: 4.0 };
 
-/// Interval between checks that a holder still has an inventory.
+/// Interval between checks that a member still stores its replica of an inventory.
 const RENEW_EVERY: Duration = Duration::from_secs(300);
 
-/// Backoff after a holder fails to accept an offer.
+/// Backoff after a member fails to store a replica of an inventory.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), RENEW_EVERY);
 
-/// Range of the random delay before the first offers in a large cluster.
+/// Range of the random delay before a starting node first replicates its inventory in a large
+/// cluster.
 const FIRST_WAIT: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(40);
 
-/// Returns the delay between startup and the first offer, given the number of other members.
+/// Returns the delay between startup and the first replication of the inventory, given the number
+/// of other members.
 ///
-/// After a power failure, members come up one by one, and each holder chosen too early costs a
-/// handshake. With up to [`ACTIVE_VIEW_MAX`] members that cost is small, even on a node that keeps fewer
-/// connections.
+/// After a power failure, members come up one by one. A replica holder chosen too early is soon
+/// replaced, which wastes a handshake. With at most [`ACTIVE_VIEW_MAX`] other members that waste is
+/// small, so there is no delay.
 pub fn first_wait(others: usize, rng: &mut impl Rng) -> Duration {
     if others > ACTIVE_VIEW_MAX { rng.random_range(FIRST_WAIT) } else { Duration::ZERO }
 }
 
-/// Returns the `count` highest-ranked members of `alive` for the node `of`, excluding that node.
+/// Returns the `count` members of `alive` that should store replicas of the inventory of `owner`,
+/// highest-ranked first. Never includes `owner`.
 pub fn replica_holders(
     of: NodeId,
     alive: impl IntoIterator<Item = NodeId>,
@@ -83,7 +88,7 @@ pub struct HeldInventory {
 /// A replication request to send to a replica holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
-    /// The replica holder.
+    /// The member that should store the replica.
     pub to: NodeId,
     /// The inventory.
     pub holding: HeldInventory,
@@ -102,15 +107,16 @@ pub struct InventoryPlacement {
 
 #[derive(Debug)]
 struct HolderState {
-    /// The holder's boot number. A holder that has restarted may have lost its replicas.
+    /// How many times the holder's agent has started. When this changes, the holder has restarted
+    /// and might have lost its replicas.
     boot: u64,
-    /// The digest that the holder is believed to have.
+    /// The digest of the inventory that the holder is believed to store.
     known_digest: Option<u64>,
     /// Time of the next check or retry.
     next: Duration,
     sends: TokenBucket,
     failures: u32,
-    /// When the next offer is due; `None` while one is in flight.
+    /// When the next replication request is due. `None` while one is in flight.
     due: Option<Duration>,
     is_in_flight: bool,
 }
@@ -121,8 +127,9 @@ impl InventoryPlacement {
         Self { me, holders: BTreeMap::new() }
     }
 
-    /// Returns the offers to send now. `alive` maps the other live members to their boot numbers.
-    /// Pass the result of each offer to [`on_offer_result`](Self::on_offer_result).
+    /// Returns the replication requests to send now. `alive` maps each other live member to the
+    /// number of times that its agent has started. Pass the result of each request to
+    /// [`on_offer_result`](Self::on_offer_result).
     pub fn offers(
         &mut self,
         now: Duration,
@@ -135,8 +142,8 @@ impl InventoryPlacement {
             for to in replica_holders(holding.node, members, REPLICA_COUNT) {
                 let Some(&boot) = alive.get(&to) else { continue };
                 wanted.insert((holding.node, to));
-                // When acting for a dead node, check before sending: the other holders offer the
-                // same inventory.
+                // When replicating a dead node's inventory, first ask whether the member already
+                // has it, because the other holders send the same inventory.
                 let has = (holding.node != self.me).then_some(holding.digest);
                 let holder = self.holders.entry((holding.node, to));
                 let holder = holder.or_insert_with(|| HolderState::new(boot, has, now));
@@ -152,8 +159,8 @@ impl InventoryPlacement {
         offers
     }
 
-    /// Records the result of an offer. `keeps` is whether the holder has the inventory, or `None`
-    /// if it did not respond.
+    /// Records the result of a replication request. `is_stored` is whether the member now has the
+    /// inventory, or `None` if it did not respond.
     pub fn on_offer_result(&mut self, now: Duration, offer: Offer, keeps: Option<bool>) {
         let Some(holder) = self.holders.get_mut(&(offer.holding.node, offer.to)) else { return };
         holder.is_in_flight = false;
@@ -191,7 +198,8 @@ impl HolderState {
         }
     }
 
-    /// Returns `Some` if an offer is due now, with whether it must carry the full inventory.
+    /// Returns `Some` if a replication request is due now. The value is `true` if the request must
+    /// carry the full inventory.
     fn poll_offer(&mut self, now: Duration, digest: u64) -> Option<bool> {
         self.due = None;
         if self.is_in_flight {

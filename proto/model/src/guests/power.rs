@@ -56,7 +56,7 @@ pub struct PowerOrder {
     pub id: String,
     /// The name of the guest.
     pub name: String,
-    /// The systemd unit that manages the guest, as declared by the guest.
+    /// The systemd unit that manages the guest, according to the guest's own metadata.
     pub unit: Option<String>,
     /// The action to perform.
     pub action: Action,
@@ -64,7 +64,7 @@ pub struct PowerOrder {
     pub timeout_s: Option<u64>,
 }
 
-/// The state of an action when the engine responds to an [`PowerOrder`].
+/// The state of an action when the engine responds to a [`PowerOrder`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PowerOutcome {
@@ -72,7 +72,7 @@ pub enum PowerOutcome {
     Done,
     /// The guest did not stop in time, so the engine killed it.
     Killed,
-    /// The request was passed to the guest, which may ignore it.
+    /// The request was passed on to the guest, which is free to ignore it.
     Begun,
     /// The request was passed to the guest, and the engine will not report the result.
     Untold,
@@ -124,11 +124,13 @@ impl Action {
     /// `None` if the guest no longer exists.
     pub fn has_taken_effect(self, before: &Guest, now: Option<&Guest>) -> bool {
         let Some(now) = now else { return matches!(self, Self::Stop | Self::Kill) };
-        // An engine may briefly omit the pid or the start time.
+        // Compare the PID and the start time only if they are present, because an engine can
+        // briefly omit them.
         let has_restarted = now.since_ms.is_some_and(|since| Some(since) > before.since_ms)
             || now.pid.zip(before.pid).is_some_and(|(now, before)| now != before);
         match self {
-            // A guest may exit or restart between two polls.
+            // A start also counts if the guest has already exited again, which can happen between
+            // two polls.
             Self::Start => now.state == State::Running || (now.state.is_off() && has_restarted),
             Self::Stop | Self::Kill => {
                 now.state.is_off() || (now.state == State::Running && has_restarted)

@@ -28,7 +28,7 @@ const VARIABLE_BYTES_MAX: usize = 16 * 1024;
 /// A certificate with its key, as files in `FOLDER/current`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertFiles {
-    /// The target directory: an allowlisted directory that may hold secrets, or one below it.
+    /// The target directory. It must be, or be inside, a directory that is allowlisted for secrets.
     pub folder: PathBuf,
     /// The serial number of the leaf, in hex.
     pub serial: String,
@@ -42,7 +42,7 @@ pub struct CertFiles {
     pub owner: Option<String>,
     /// The owning group; defaults to root's group.
     pub group: Option<String>,
-    /// Whether a `current` that peerage did not write is moved aside.
+    /// Whether to move aside an existing `current` entry that peerage did not create.
     pub adopt: bool,
 }
 

@@ -37,8 +37,9 @@ pub enum Request {
         input: String,
         /// Whether the output may contain secrets.
         has_secrets: bool,
-        /// The file that the command makes a program load. While the command runs, that directory
-        /// contains no file that has yet to pass its check.
+        /// The file that the command makes a service load. While the command runs, the helper
+        /// ensures that this file's directory contains no new file that has not passed validation
+        /// yet.
         #[serde(default)]
         loads: Option<PathBuf>,
     },
@@ -52,8 +53,8 @@ pub enum Request {
         section: String,
         /// The rendered contents. An empty list removes what was written before.
         texts: Vec<Text>,
-        /// Whether these contents were applied before, so that no command needs to run if they are
-        /// still in place.
+        /// Whether these contents were applied before. If so, and they are still in place, the
+        /// helper runs no command.
         is_known: bool,
     },
     /// Report whether root has enabled storage management.
@@ -99,7 +100,7 @@ pub enum Request {
     Power {
         /// The action to perform.
         order: PowerOrder,
-        /// As for [`Guests`](Self::Guests).
+        /// The engine's path in the agent's configuration. It must match the path in the allowlist.
         place: Option<PathBuf>,
     },
 }
@@ -129,8 +130,8 @@ pub struct NewFile {
     /// Whether the file contains secrets from the settings.
     pub has_secrets: bool,
     /// The allowlisted command that validates the file. If its arguments contain `{file}`, it
-    /// checks the new file before it is installed. Otherwise it runs right afterwards, and the old
-    /// file is restored if it fails.
+    /// checks the new file before installation. Otherwise it runs right after installation, and the
+    /// old file is restored if it fails.
     pub check: Option<String>,
 }
 
@@ -143,7 +144,7 @@ pub enum HelperResponse {
         /// For a file: whether its previous contents differed.
         changed: bool,
     },
-    /// The engine accepted a power request, or rejected it with this message.
+    /// The result of a power request: how far the engine got, or its error message.
     Taken(Result<PowerOutcome, String>),
     /// Root has not enabled this feature.
     Off,

@@ -52,8 +52,8 @@ impl HostConfigKind {
         }
     }
 
-    /// Renders the host's files from the section's documents that apply to it. An empty list
-    /// removes what was written before; `None` leaves it unchanged.
+    /// Renders the host's files from the section's documents that apply to the host. An empty list
+    /// makes the helper remove the files written earlier. `None` leaves them unchanged.
     pub fn render(
         self,
         documents: &BTreeMap<String, Fields>,
@@ -68,8 +68,9 @@ impl HostConfigKind {
                 with(self.name()).map(|fields| text("ssh", render_known_hosts(fields, roster))),
             ),
             Self::Nftables => {
-                // The host's rules refer to these sets. Removing them would lock out the members or
-                // stop the rules from loading.
+                // If the option is off, return `None` to leave the nftables sets in place. The
+                // host's rules refer to them, so removing them would lock out the members or stop
+                // the rules from loading.
                 with(self.name())?;
                 ["filter", "peerage"]
                     .map(|table| text(table, render_nftables(table, roster)))

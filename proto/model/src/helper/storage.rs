@@ -169,17 +169,18 @@ impl Storage {
                 "{what:.200?} has other characters than letters, digits and / . _ - + @ $"
             ));
         }
-        // The last occurrence of an option wins. `nofail` keeps an unreachable server from blocking
-        // the boot.
+        // Append these options last, so that user options cannot override them. `nofail` keeps an
+        // unreachable server from blocking the boot.
         options.push("nosuid,nodev,_netdev,nofail".to_owned());
-        // systemd expands variables in the arguments that it passes to mount.
+        // Escape `$`, because systemd expands variables in the arguments that it passes to mount.
         let (what, options) = (what.replace('$', "$$"), options.join(","));
         let text = format!(
             "{UNIT_HEADER}{id}\n[Unit]\nDescription=peerage storage {id}\n\n\
              [Mount]\nWhat={what}\nWhere={path}\nType={kind}\nOptions={options}\nTimeoutSec={MOUNT_SECONDS}\n\n\
              [Install]\nWantedBy=remote-fs.target\n"
         );
-        // systemd.unit(5), "String Escaping for Inclusion in Unit Names".
+        // Derive the unit name from the path, as in systemd.unit(5), "String Escaping for Inclusion
+        // in Unit Names".
         let name = format!("{}.mount", path[1..].replace('-', "\\x2d").replace('/', "-"));
         Ok(Some(MountUnit { name, text, credentials }))
     }
@@ -194,7 +195,8 @@ fn render_credentials(
     let password = password.as_deref().unwrap_or_default();
     let domain = domain.as_deref().map(|domain| ("domain", domain));
     let line = |(field, value): (&str, &str)| {
-        // mount.cifs passes the user and domain to the kernel in a comma-separated list.
+        // Reject commas in the user and domain, because mount.cifs passes those to the kernel in a
+        // comma-separated list.
         match value.contains(|c: char| c.is_control() || (c == ',' && field != "password")) {
             true => Err(format!("{field} has a character that mount.cifs does not take")),
             false => Ok(format!("{field}={value}\n")),

@@ -17,9 +17,9 @@ pub const RECORD_BYTES_MAX: usize = 4096;
 /// The version of a node's record. Higher versions are newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct MetaVersion {
-    /// The node's boot number.
+    /// The number of times that the node's agent has started.
     pub(super) boot: u64,
-    /// The number of records signed since that boot.
+    /// The number of records signed since the agent last started.
     pub(super) count: u64,
 }
 
@@ -54,7 +54,8 @@ pub(super) struct SignedNodeMeta {
 }
 
 impl SignedNodeMeta {
-    /// Signs `facts`. If they exceed the size limit, the longest are dropped.
+    /// Signs a node's metadata, given as key-value pairs. If the record would exceed the size
+    /// limit, the longest values are dropped.
     pub(super) fn sign(
         key: &Keypair,
         datacenter: DataCenterId,

@@ -66,7 +66,8 @@ enum MetaMessage {
     /// The sender's digest.
     #[serde(rename = "ask")]
     Ask(Vec<MetaDigestEntry>),
-    /// The records that the initiator lacks, and the nodes for which it has newer ones.
+    /// The responder's reply: the records that the initiator lacks, and the nodes for which the
+    /// responder wants the initiator's newer records.
     #[serde(rename = "answer")]
     Answer(Vec<ForwardedRecord>, Vec<NodeIdPrefix>),
     /// The records that the responder requested.
@@ -100,9 +101,11 @@ pub struct NodeMetaTable {
     /// The members whose records are stored, excluding this node.
     members: BTreeMap<NodeIdPrefix, NodeId>,
     known: BTreeMap<NodeId, StoredMeta>,
-    /// The node whose record came last in the previous message; the round-robin cursor.
+    /// The last node whose record was sent in the previous message. If not all records fit, the
+    /// next message continues after it.
     last_sent: Option<NodeId>,
-    /// Whether an urgent record has arrived since the last [`NodeMetaTable::take_urgent`].
+    /// Whether a record with a change other than load or memory usage has arrived since the last
+    /// [`NodeMetaTable::take_urgent`].
     has_urgent: bool,
 }
 
@@ -112,7 +115,8 @@ fn id_prefix(node: &NodeId) -> NodeIdPrefix {
 }
 
 impl NodeMetaTable {
-    /// Creates the table of the node with this key and boot number, with `own` as its metadata.
+    /// Creates the table for the node with this key, with `own` as its metadata. `boot` is the
+    /// number of times that its agent has started.
     pub fn new(key: Keypair, datacenter: DataCenterId, boot: u64, own: &NodeMeta) -> Self {
         let facts = own.facts();
         let own =
@@ -145,8 +149,8 @@ impl NodeMetaTable {
         self.own = SignedNodeMeta::sign(&self.key, self.datacenter, moment, self.facts.clone());
     }
 
-    /// Returns whether an urgent update has arrived since the last call; see
-    /// [`NodeMeta::is_urgent_after`].
+    /// Returns whether a record with a change other than load or memory usage has arrived since the
+    /// last call.
     pub fn take_urgent(&mut self) -> bool {
         std::mem::take(&mut self.has_urgent)
     }
@@ -273,7 +277,8 @@ impl NodeMetaTable {
         let is_later = |(node, at): (&NodeIdPrefix, &MetaVersion)| {
             let here = match self.members.get(node) {
                 Some(member) => self.known.get(member).map(|known| known.record.version),
-                // A previous run of this node may have published a higher boot number.
+                // Request our own record too if the peer has a newer version. That happens when
+                // this node's start counter was rolled back.
                 None if *node == id_prefix(&self.own.node) => Some(self.own.version),
                 None => return None,
             };
@@ -316,7 +321,8 @@ impl NodeMetaTable {
                 return Err(InvalidMessage::Unsigned);
             }
             if is_own {
-                // This node's disk was rolled back, and its boot number with it.
+                // A peer has a newer version of this node's own record, so the disk and its start
+                // counter were rolled back. Sign a version above it.
                 self.sign_own(record.version.next());
                 continue;
             }
@@ -422,7 +428,8 @@ mod tests {
         );
     }
 
-    /// A newer version's record contains fields that the forwarding node cannot parse.
+    /// A newer version's record must be forwarded byte for byte, although it has fields that the
+    /// forwarding node cannot parse.
     #[test]
     fn record_from_newer_version_is_forwarded_unchanged() {
         #[derive(Serialize)]
@@ -495,7 +502,8 @@ mod tests {
         assert_eq!(load(&b, 1), Some(1.0), "the lie does not keep the truth out");
     }
 
-    /// Without this bound, 40 messages of 2.6 KB can grow an agent by 158 MB.
+    /// Each member can store only one bounded record. Without that limit, 40 messages of 2.6 KB can
+    /// grow an agent's memory by 158 MB.
     #[test]
     fn each_member_stores_at_most_one_record() {
         let mut b = table(2, 1);

@@ -14,8 +14,9 @@ const RECENT_MAX: usize = 4096;
 /// Assigns each event the same id that other nodes assign to it.
 #[derive(Debug, Default)]
 pub struct Deduplicator {
-    /// For each recent repeatable event: when it was last seen, in seconds, and how often before
-    /// that. The count ensures that a node that goes down twice within seconds is reported twice.
+    /// For each recent event that can recur: when it was last seen, in seconds, and how many times
+    /// it occurred before. The count goes into the event ID, so that a node that goes down twice
+    /// within seconds is reported twice.
     recent: BTreeMap<u64, (u64, u64)>,
 }
 
@@ -32,8 +33,8 @@ impl Deduplicator {
         let severity = severity(kind, data)?;
         let node = node.unwrap_or_default();
         let id = if !data["stamp"].is_null() || !data["ended_ms"].is_null() {
-            // The id omits the time: a node that was offline sees such an event much later than the
-            // others.
+            // This event has its own unique stamp, so its ID omits the time. A node that was
+            // offline sees the event much later than the others.
             EventId { hash: hash(&[kind.as_bytes(), data.to_string().as_bytes()]), at_s: 0 }
         } else {
             // The message of a liveness event differs between nodes, so it is not hashed.
@@ -57,8 +58,8 @@ impl Deduplicator {
 
 /// Returns whether an event about a node in maintenance should be suppressed.
 ///
-/// Its return is still reported, since it may have been reported down before the maintenance. So
-/// are threats to its data, and user actions on it.
+/// The node coming back online is still reported, since it might have been reported down before the
+/// maintenance began. Threats to its data and user actions on it are reported too.
 pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
     let is_harmless =
         || NoticeKind::ALL.iter().any(|one| one.as_str() == kind && !one.is_critical());
@@ -72,7 +73,8 @@ fn severity(kind: &str, data: &Value) -> Option<Severity> {
         (_, Some("begins")) if is_grave() => Severity::Error,
         (_, Some("begins")) => Severity::Warning,
         (_, Some(_)) => Severity::Notice,
-        // Suspicion resolves within seconds, and a starting agent rediscovers all members.
+        // Send nothing for these states. A suspected failure is resolved within seconds, and a
+        // starting agent sees all members as unknown at first.
         ("suspect" | "unknown", _) => return None,
         ("alive", _) if data["was"] == "suspect" || data["was"] == "unknown" => return None,
         ("down", _) => Severity::Error,

@@ -15,7 +15,7 @@ type Field = fn(&Notification) -> &str;
 const FIELDS: [(&str, Field); 3] =
     [("kind", |one| &one.kind), ("node", |one| &one.node), ("path", |one| &one.path)];
 
-/// A document of the type `matcher`.
+/// A rule that routes matching notifications to targets, parsed from a document of type `matcher`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Matcher {

@@ -120,7 +120,7 @@ impl Notification {
 pub struct Dispatch {
     /// The name of the target.
     pub target: String,
-    /// Notifications that the receiver is asked to send.
+    /// Notifications that the receiving member is asked to deliver to the target.
     pub offered: Vec<Notification>,
     /// Events already delivered to the target.
     pub sent: Vec<EventId>,

@@ -18,27 +18,26 @@ use super::{EventId, Notification};
 /// Batching delay, so that notifications with a common cause go into one mail.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 
-/// Interval at which a node offers its pending notifications again.
+/// Interval at which a node again asks the current sender to deliver its pending notifications.
 const OFFER_EVERY: Duration = Duration::from_secs(10);
 
 /// Time without progress after which the next member takes over as sender.
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Cooldown after a failed send, during which offers are ignored: every node offers the same
-/// notifications.
+/// Cooldown after a failed delivery. Requests from other nodes are ignored during it, because they
+/// all submit the same notifications and would trigger immediate retries.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// Maximum number of pending notifications, followed by their maximum age. The oldest are dropped
-/// first.
+/// Maximum number of pending notifications. The oldest are dropped first.
 pub(super) const WAITING_MAX: usize = 1000;
 const WAITING_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
-/// Age of the oldest notification beyond which every second offer carries the newest ones, in case
-/// the target permanently rejects the oldest.
+/// If the oldest pending notification is older than this, in milliseconds, every second delivery
+/// request carries the newest notifications instead. Otherwise a target that always rejects the
+/// oldest would block all others.
 const STUCK_MS: u64 = 15 * 60 * 1000;
 
-/// Maximum number of notifications per offer, followed by the maximum that a sender queues from all
-/// nodes.
+/// Maximum number of notifications in one delivery request to the sending node.
 pub(super) const OFFER_MAX: usize = 32;
 const ACCEPTED_MAX: usize = 256;
 
@@ -70,7 +69,8 @@ pub struct Outbox {
     waiting: VecDeque<Notification>,
     /// The `down` events that this node observed while it could reach no other member.
     unreliable_downs: BTreeSet<EventId>,
-    /// The current sender's index in the ranking, and when its turn ends.
+    /// The current sender's index in the ranking of nodes. It advances when the sender makes no
+    /// progress.
     turn: usize,
     turn_ends: Duration,
     next_offer: Duration,
@@ -79,8 +79,7 @@ pub struct Outbox {
     accepted: Vec<(NodeId, Notification)>,
     is_sending: bool,
     cooldown_until: Duration,
-    /// Delivered events, each with whether this node sent it. `order` has the same ids, oldest
-    /// first.
+    /// The delivered events. The value is `true` if this node delivered the event itself.
     sent: BTreeMap<EventId, bool>,
     order: VecDeque<EventId>,
     dropped: u64,
@@ -129,8 +128,9 @@ impl Outbox {
             self.waiting.iter().filter(|one| one.kind == "down").map(|one| one.id).collect();
     }
 
-    /// Withdraws the unreliable `down` event of a node that `event` reports alive. Returns whether
-    /// there was one, in which case `event` need not be sent either.
+    /// If `event` reports a node alive, drops any pending `down` event for that node that was
+    /// observed while this node was isolated. Returns whether there was one, in which case `event`
+    /// need not be sent either.
     pub fn withdraw(&mut self, event: &Notification) -> bool {
         let before = self.waiting.len();
         if event.kind == "alive" {
@@ -140,8 +140,8 @@ impl Outbox {
         self.waiting.len() < before
     }
 
-    /// Accepts an offer from the node `from`. Returns the ids of the offered events that were
-    /// already delivered.
+    /// Accepts notifications that the node `from` asks this node to deliver. Returns the IDs of
+    /// those that were already delivered.
     pub fn accept_offer(
         &mut self,
         from: NodeId,
@@ -251,7 +251,7 @@ impl Outbox {
         self.waiting.retain(|one| !is_delivered(&self.sent, one.id));
         self.accepted.retain(|(_, one)| !is_delivered(&self.sent, one.id));
         if self.waiting.len() < before {
-            // A sender that makes progress keeps its turn.
+            // The current sender made progress, so restart its failover timeout.
             self.begin_turn(now.mono + BATCH_DELAY);
         }
         for oldest in self.order.drain(..self.order.len().saturating_sub(SENT_MAX)) {

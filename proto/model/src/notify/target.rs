@@ -27,7 +27,7 @@ pub enum Target {
     Smtp(Smtp),
     /// A Gotify server.
     Gotify(Gotify),
-    /// Any HTTP server.
+    /// A webhook to any HTTP server.
     Webhook(Webhook),
 }
 
@@ -107,7 +107,7 @@ impl Gotify {
     }
 }
 
-/// Any HTTP server.
+/// A webhook target, which sends a templated request to any HTTP server.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Webhook {
     url: String,

@@ -105,7 +105,7 @@ fn check_fields<'v>(
     for (name, value) in fields {
         missing.remove(name);
         match rules.iter().find(|rule| rule.name == name) {
-            // A sealed secret was validated before it was encrypted.
+            // An encrypted secret cannot be inspected; it was validated before encryption.
             Some(rule) if rule.secret && is_sealed(value) => {}
             Some(rule) => {
                 let known = faults.len();
@@ -171,8 +171,8 @@ pub(super) fn check(kind: &'static Kind, value: &Value, place: &str, faults: &mu
     }
 }
 
-/// Coerces user input to `kind`: `a, b` becomes a list if a list is expected, and an integer or
-/// boolean becomes a string if a string is. Valid values are unchanged.
+/// Converts user input to `kind`: `a, b` becomes a list if a list is expected, and an integer or
+/// boolean becomes a string if a string is expected. Valid values are unchanged.
 pub(super) fn coerce(kind: &Kind, value: Value) -> Value {
     let is_text = |kind: &Kind| {
         matches!(kind, Kind::Text(_) | Kind::Choice(_) | Kind::Document(..) | Kind::Node)
@@ -186,14 +186,15 @@ pub(super) fn coerce(kind: &Kind, value: Value) -> Value {
         (Kind::List(each), Value::Array(values)) => {
             values.into_iter().map(|value| coerce(each, value)).collect()
         }
-        // Values read from a file or prompt arrive as strings, and so do maps of secrets.
+        // Parse a JSON string into a map. Values read from a file or prompt, and maps of secrets,
+        // arrive as strings.
         (Kind::Named(_), Value::String(text)) => {
             serde_json::from_str(&text).map_or(Value::String(text), Value::Object)
         }
         (Kind::Choice(words), Value::Number(number)) if words.contains(&&*number.to_string()) => {
             number.to_string().into()
         }
-        // Floats are excluded: they may not print as they were typed.
+        // Floats are not converted, because they might not print the way they were typed.
         (kind, Value::Number(number)) if is_text(kind) && !number.is_f64() => {
             number.to_string().into()
         }

@@ -3,11 +3,12 @@
 use regex_lite::{Regex, RegexBuilder};
 use serde::Deserialize;
 
-/// Maximum length of a condition, followed by the maximum size of its compiled regex, in bytes.
+/// Maximum length of a condition, in bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 const PATTERN_BYTES_MAX: usize = 16 * 1024;
 
-/// `exact:FIELD=VALUE,VALUE` or `regex:FIELD=PATTERN`.
+/// A condition on one notification field, written `exact:FIELD=VALUE,VALUE` or
+/// `regex:FIELD=PATTERN`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Condition {

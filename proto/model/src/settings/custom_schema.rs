@@ -14,10 +14,10 @@ use serde_json::{Map, Value};
 use super::check::Fields;
 use super::violation::{Violation, ViolationKind, format_value};
 
-/// The field that holds the schema for the documents below.
+/// The field that holds a JSON Schema for the documents below this one in the path hierarchy.
 pub const SCHEMA: &str = "json_schema";
 
-/// The first segment of the documents that may have such schemas.
+/// The first path segment of the documents that can have user-defined schemas.
 const ROOT: &str = "custom";
 
 /// Maximum number of violations to collect. Users fix the first ones anyway.
@@ -54,7 +54,8 @@ const TYPES: [(&str, &str, &str); 7] = [
     ("string", "a text", "\"a text\""),
 ];
 
-/// Returns whether the document at `path` may hold a schema or be validated by one.
+/// Returns whether the document at `path` is under `custom/`, where it can hold a user-defined
+/// schema or be validated by one.
 pub fn may_hold_schema(path: &str) -> bool {
     path.split('/').next() == Some(ROOT)
 }
@@ -193,7 +194,7 @@ fn check_object<'v>(
 }
 
 fn check(schema: &Value, value: &Value, place: &str, faults: &mut Vec<Violation>) {
-    // A sealed secret was validated before it was encrypted.
+    // An encrypted secret cannot be inspected; it was validated before encryption.
     let Some(schema) = schema.as_object().filter(|_| !is_sealed(value)) else { return };
     let mut wrong = |expected: String, example: String| {
         let wrong = ViolationKind::Value { found: format_value(value), expected, example };
@@ -360,7 +361,7 @@ mod tests {
             assert!(message.contains(expected_text), "{expected_text}: {message}");
             let _ = violation_messages(&schema, &json!({"a": [0, 1]}));
         }
-        // A property may have the same name as a keyword.
+        // A property is allowed to have the same name as an unsupported keyword.
         assert!(schema_violations(&json!({"properties": {"$ref": {"type": "string"}}})).is_empty());
         let many = violation_messages(
             &json!({"properties": {"a": {"items": {"type": "null"}}}}),

@@ -9,9 +9,10 @@ use super::Section;
 const DESTINATIONS: &[(&str, &[&str])] = &[
     ("acme/accounts", &["ca", "directory"]),
     ("acme/plugins", &["api", "key-algorithm", "key-name", "run", "server", "server-port", "type"]),
-    // The keys of the CA sign on the nodes, and no field sends them anywhere.
+    // The CA's keys are used only on the nodes themselves, so no field is a destination.
     ("ca", &[]),
-    // The secret is an imported private key, which is in the record of the certificate.
+    // The secret here is an imported private key, which is stored in the certificate's record, not
+    // in this document.
     ("certs", &["folder", "group", "mode", "nodes", "owner"]),
     ("credentials", &["nodes", "units"]),
     (
@@ -67,7 +68,7 @@ const DESTINATIONS: &[(&str, &[&str])] = &[
             "username",
         ],
     ),
-    // The secrets are those of the documents that `secrets` names.
+    // A template's secrets are those of the documents listed in its `secrets` field.
     (
         "templates",
         &[
@@ -78,8 +79,8 @@ const DESTINATIONS: &[(&str, &[&str])] = &[
 ];
 
 impl Section {
-    /// Returns the fields that decide where the secrets of its documents go, or `None` if the
-    /// section has no secrets.
+    /// Returns the fields that determine where the secrets of this section's documents are sent, or
+    /// `None` if the section has no secrets.
     pub fn destination_fields(&self) -> Option<&'static [&'static str]> {
         DESTINATIONS.iter().find(|(name, _)| *name == self.name).map(|(_, fields)| *fields)
     }
@@ -92,8 +93,8 @@ mod tests {
     use super::super::{Rule, SECTIONS, TYPE};
     use super::*;
 
-    /// The fields that are neither secrets nor destinations. A new field needs a place here or in
-    /// [`DESTINATIONS`], so that its author has to decide.
+    /// The fields that are neither secrets nor destinations of secrets. Every new field must be
+    /// listed here or in [`DESTINATIONS`], which forces its author to classify it.
     const UNGUARDED: &[(&str, &str)] = &[
         ("acme/accounts", "comment contact deactivated eab-kid limits tos_url url"),
         (

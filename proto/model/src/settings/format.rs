@@ -228,7 +228,7 @@ pub(super) const SECRET: &Form =
         !text.is_empty() && text.len() <= PROSE_MAX
     });
 
-/// The formats whose example is not abbreviated.
+/// All formats whose example is a complete, valid value.
 #[cfg(test)]
 static ALL: [&Form; 26] = [
     CERT_DIRECTORY,

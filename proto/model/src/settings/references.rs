@@ -127,7 +127,7 @@ fn visit_value(
     }
 }
 
-/// Returns the documents whose secrets one write would bring to another destination.
+/// Returns the documents whose secrets a write would redirect to another destination.
 #[deprecated(note = "this cannot see merges and reverts; use `approval::record_edits`")]
 pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
     let Some(section) = Section::of(path) else { return Vec::new() };
@@ -136,7 +136,8 @@ pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
         return given.filter_map(|path| Some(path.as_str()?.to_owned())).collect();
     }
     let destination = section.destination_fields().unwrap_or_default();
-    // A secret supplied by the writer is not sealed yet. One restored from history is.
+    // Look only at encrypted values. A secret that the writer supplies is still plaintext here,
+    // while one restored from history is encrypted.
     let sealed = now.iter().filter(|(_, value)| is_sealed(value)).map(|(name, _)| name);
     let sealed: Vec<&&str> = sealed.collect();
     let differs = |name: &&str| before.get(name) != now.get(name);

@@ -17,8 +17,8 @@ use super::{
 /// Returns a field's value for display, with node ids replaced by current node names.
 pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -> Value {
     let name_of = |id: &str| match id.parse::<NodeId>() {
-        // A removed node's name may now belong to another node, which a write-back would then refer
-        // to.
+        // Show the name only if it still resolves to this node. A removed node's name can be
+        // reused, and writing the value back would then refer to the wrong node.
         Ok(id) if roster.resolve(&roster.name_of(&id)).is_ok_and(|member| member.id == id) => {
             roster.name_of(&id)
         }
@@ -29,9 +29,10 @@ pub fn for_readers(path: &Path, field: &Field, value: &Value, roster: &Roster) -
 }
 
 /// Returns the latest valid state of a document that concurrent writes have made invalid: its
-/// fields, with conflicts resolved in favor of one writer.
+/// fields, with all conflicts resolved in favor of one writer.
 ///
-/// Returns `None` if the document is valid, and an empty map if no writer's state is.
+/// Returns `None` if the document is valid as it is, and an empty map if no writer's version is
+/// valid.
 pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
     let (section, conflicts) = (Section::of(path.as_str())?, document.conflicts());
     let wrong = |fields: &BTreeMap<Field, Value>| {
@@ -40,8 +41,8 @@ pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Fie
             &fields.iter().map(|(name, value)| (name.as_str(), value)).collect(),
         )
     };
-    // If the writers disagree on the type, a field of another type comes from the other writer, not
-    // from a newer version.
+    // Unknown fields are normally tolerated as coming from a newer version. If the writers disagree
+    // on `type`, though, a field of another type comes from the other writer and must be dropped.
     let has_two_types = conflicts.iter().any(|conflict| conflict.field.as_str() == TYPE);
     let is_foreign = |fault: &Violation| {
         has_two_types && fault.may_be_newer() && section.rule(&fault.place).is_some()
@@ -91,8 +92,8 @@ pub fn validate_by_custom_schema(
     schema.map(|schema| custom_violations(schema, &fields())).unwrap_or_default()
 }
 
-/// Returns the effective fields of a document for programs on a node, with secrets still sealed.
-/// The result is empty if the document has no valid state.
+/// Returns the effective fields of a document, as passed to programs on a node. Secrets stay
+/// encrypted. The result is empty if the document has no valid state.
 pub fn for_programs(path: &Path, document: &Document, roster: &Roster) -> BTreeMap<String, Value> {
     let stored = || document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
     let fields = last_valid_state(path, document).unwrap_or_else(|| stored().collect());
@@ -103,8 +104,8 @@ pub fn for_programs(path: &Path, document: &Document, roster: &Roster) -> BTreeM
     fields.into_iter().map(named).collect()
 }
 
-/// Like [`for_programs`], but returns `None` if the document is disabled or restricted to other
-/// nodes.
+/// Returns the effective fields of a document for `node`, or `None` if the document is disabled or
+/// restricted to other nodes. See [`for_programs`].
 pub fn for_node(
     path: &Path,
     document: &Document,

@@ -43,12 +43,12 @@ pub enum ViolationKind {
     },
     /// A list contains a duplicate.
     Twice {
-        /// The value.
+        /// The duplicated value.
         value: String,
     },
     /// A reference points to a document or node that does not exist.
     Nowhere {
-        /// The document or the node.
+        /// The missing document or node.
         what: String,
     },
     /// An immutable field was changed.

@@ -1,12 +1,13 @@
-//! Gossip: disseminates member updates, sends the table on request, and issues challenges.
+//! Gossip: disseminates member updates, sends the membership table on request, and issues
+//! challenges.
 //!
 //! A node gossips every change to its table over the active view. A small batch of updates goes to
-//! many members, twice, because failure detection depends on it; with more than 400 members, a down
-//! update first goes to the whole active view. A large batch, as after a cold start, goes to three
-//! members once, and so do first sightings. Heartbeats reveal lost updates, and a table exchange
-//! repairs them.
+//! many members, twice, because failure detection depends on it. With more than 400 members, an
+//! update that a member is down first goes to the whole active view. A large batch, as after a cold
+//! start, goes to three members once. So do first sightings: updates that a member was seen for the
+//! first time. Heartbeats reveal lost updates, and a table exchange repairs them.
 //!
-//! A peer's table may list a member as down that is alive here, for example if the peer was
+//! A peer's table can list a member as down that is alive here, for example if the peer was
 //! partitioned. That is no reason for suspicion, so this node forwards the entry as a *challenge*.
 //! A live member receives it and moves to a new generation, which everyone accepts. Otherwise this
 //! node probes the member.
@@ -24,24 +25,29 @@ use super::timers::LivenessTimer;
 use super::{Evidence, Liveness, State, config};
 use crate::overlay::{ACTIVE_VIEW_MAX, RingIndex, Side};
 
-/// The updates, tables and challenges that are waiting to be sent.
+/// The outgoing gossip that is waiting to be sent: member updates, transfers of the membership
+/// table, and requests for members to prove that they are alive.
 #[derive(Debug, Default)]
 pub(super) struct BroadcastQueue {
-    /// Ring indexes of the changed rows, without duplicates.
+    /// Ring indexes of the members whose state has changed and must be gossiped, without
+    /// duplicates.
     queued: VecDeque<RingIndex>,
-    /// Whether any queued update is more than a first sighting.
+    /// Whether any queued update is urgent. An update is not urgent if it only says that a member
+    /// was seen for the first time.
     pub(super) is_urgent: bool,
     /// The members whose updates were sent in the last round and will be sent once more.
     retransmit: Vec<NodeId>,
-    /// The members that are receiving the table, each with the ring index of its next part.
+    /// The members that the membership table is being sent to, each with the ring index at which
+    /// the transfer continues.
     feeds: Vec<(NodeId, RingIndex)>,
-    /// The challenged generations, each with the start time of the challenge. Bounded by the
-    /// roster.
+    /// The members that a peer's table listed as down and that must prove they are alive. Each has
+    /// the generation in question and the time at which the challenge began.
     challenged: BTreeMap<NodeId, (Generation, Duration)>,
-    /// The challenges that have not been gossiped yet.
+    /// The challenged members (listed as down by a peer, and asked to prove they are alive) whose
+    /// challenge has not been gossiped yet.
     unsent_challenges: VecDeque<NodeId>,
-    /// When the last gossip was sent. Retransmissions do not count, or a down update would wait
-    /// behind the retransmission of its suspicion.
+    /// When new gossip was last sent; the next round is scheduled from this time. Retransmissions
+    /// do not update it, so that they do not delay an urgent new update.
     last_sent: Option<Duration>,
 }
 
@@ -75,7 +81,8 @@ impl BroadcastQueue {
         !self.queued.is_empty() || !self.feeds.is_empty() || !self.unsent_challenges.is_empty()
     }
 
-    /// Returns whether only first sightings are waiting, and the batch is not full.
+    /// Returns whether gossip can be delayed for batching: the batch is not full, and only says
+    /// that members were seen for the first time.
     fn can_wait(&self) -> bool {
         let only_first_sightings = !self.is_urgent && self.retransmit.is_empty();
         let has_capacity = self.queued.len() < config::UPDATES_PER_ROUND;
@@ -93,7 +100,7 @@ impl Liveness {
         self.queue(node);
     }
 
-    /// Queues a member's row for gossip.
+    /// Queues a member's current state for gossip.
     pub(super) fn queue(&mut self, node: NodeId) {
         if let Some(seat) = self.table.ring().index_of(&node) {
             self.broadcasts.queue(seat, &mut self.table);
@@ -187,7 +194,7 @@ impl Liveness {
         }
     }
 
-    /// Responds to an announcement with the requested member states.
+    /// Responds to a peer's [`Message::Announce`] with the member states that it requests.
     pub(super) fn send_feed(&mut self, node: NodeId, request: FeedRequest) {
         let active =
             |claim: &MemberUpdate| claim.state.is_active() && claim.generation.node != node;
@@ -223,7 +230,8 @@ impl Liveness {
         begins
     }
 
-    /// Challenges a generation that a peer's table, rather than recent gossip, lists as down.
+    /// Handles a peer's table entry that lists a member as down, which might be stale. Gossips the
+    /// entry so that the member can refute it, and starts a timer to probe the member otherwise.
     pub(super) fn challenge(&mut self, life: Generation) {
         let is_stale = self.known_update(&life.node).is_none_or(|known| known.generation > life);
         let known = self.broadcasts.challenged.get(&life.node);
@@ -238,7 +246,8 @@ impl Liveness {
             .set_no_later_than(self.now + config::CHALLENGE_TIMEOUT, LivenessTimer::Challenges);
     }
 
-    /// Probes the challenged members that have not moved to a new generation in time.
+    /// Probes the members that a peer's table listed as down and that have not refuted this in
+    /// time.
     pub(super) fn check_challenges(&mut self) {
         let timeout = config::CHALLENGE_TIMEOUT * self.timers.multiplier();
         for (node, (life, since)) in std::mem::take(&mut self.broadcasts.challenged) {

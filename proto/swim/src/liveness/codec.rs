@@ -48,19 +48,21 @@ pub(super) enum Message {
     Ping(u8),
     /// The response to a direct probe.
     Ack(u8),
-    /// Asks the receiver to probe this member on the sender's behalf.
+    /// Asks the receiver to probe the given member on the sender's behalf.
     PingReq(Generation, u8),
-    /// A probe on behalf of this member.
+    /// A probe sent on behalf of the given member.
     IndirectPing(Generation, u8),
-    /// The response to an indirect probe, to be forwarded to this member.
+    /// The response to an indirect probe. The receiver forwards it to the given member, which
+    /// requested the probe.
     IndirectAck(Generation, u8),
-    /// A forwarded response from this member.
+    /// Notifies the requester of an indirect probe that the given member responded.
     ForwardedAck(Generation, u8),
     /// Announces the sender and requests member states.
     Announce(FeedRequest),
-    /// The updates are the sender's current table entries, which may be old.
+    /// Carries entries of the sender's membership table in the datagram's updates. The entries can
+    /// be stale.
     Feed,
-    /// The updates are recent changes.
+    /// Carries recent member state changes in the datagram's updates.
     Gossip,
     /// Informs the receiver that the sender considers it down.
     TurnUndead,
@@ -69,9 +71,9 @@ pub(super) enum Message {
 /// The members whose state an announcing node requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FeedRequest {
-    /// As many as fit in one datagram.
+    /// As many members as fit in one datagram.
     Some,
-    /// All of them.
+    /// All members.
     All,
     /// The listed members, at most [`UPDATES_MAX`].
     These(Vec<NodeId>),

@@ -15,29 +15,32 @@ use super::codec::UPDATES_MAX;
 /// second.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(700);
 
-/// How late a heartbeat may be before its sender is probed.
+/// How long an overdue heartbeat is waited for before its sender is probed.
 pub(super) const HEARTBEAT_GRACE: Duration = Duration::from_millis(40);
 
-/// Allowed offset of a node's heartbeat from its ring predecessor's. One monitor notices the node's
-/// failure at the first of these heartbeats, and the other [`HEARTBEAT_GRACE`] after the second. The
-/// range keeps these two moments at least a quarter of an interval apart.
+/// Target range for the time between the ring predecessor's heartbeat and this node's own.
+///
+/// The predecessor notices this node's failure when its heartbeat goes unacknowledged. The
+/// successor notices it [`HEARTBEAT_GRACE`] after this node's heartbeat was due. The range keeps
+/// these two checks at least a quarter of an interval apart, which speeds up detection.
 pub(super) const HEARTBEAT_OFFSET: Range<Duration> =
     Duration::from_millis(135)..Duration::from_millis(485);
 
-/// Rate limit for early heartbeats that shift the phase. It bounds the extra heartbeats that a
-/// neighbour can provoke.
+/// Rate limit for heartbeats that are sent early to get out of phase with the ring predecessor. It
+/// bounds the extra heartbeats that a neighbour can provoke.
 pub(super) const PHASE_SHIFT_LIMIT: RateLimit = RateLimit { per_second: 0.1, burst: 16.0 };
 
-/// Interval for contacting one of the other members of the active view. With 48 members, each pair
-/// communicates about every two and a half minutes.
+/// Interval between extra heartbeats to connected members other than the two ring neighbours, one
+/// member at a time. With 48 members, each pair communicates about every two and a half minutes.
 pub(super) const VISIT_INTERVAL: Duration = Duration::from_secs(6);
 
-/// Number of direct probes of a monitored member before indirect probing starts, and (below) the
-/// timeout for each. QUIC may delay the acknowledgement of a heartbeat by 25 ms.
+/// Number of direct probes of a silent ring neighbour before indirect probing starts. Each waits
+/// for [`DIRECT_PROBE_TIMEOUT`], which allows for QUIC delaying an acknowledgement by 25 ms.
 pub(super) const DIRECT_PROBES: u8 = 2;
 pub(super) const DIRECT_PROBE_TIMEOUT: Duration = Duration::from_millis(65);
 
-/// Timeout for the indirect probes that follow.
+/// Timeout for the indirect probes that are sent through other members after the direct probes have
+/// failed.
 pub(super) const INDIRECT_PROBE_TIMEOUT: Duration = Duration::from_millis(170);
 
 /// Time without a direct or indirect response after which a member is suspected.
@@ -54,40 +57,46 @@ pub(super) const CHECKS_MAX: usize = 8;
 /// delay the detection of others.
 pub(super) const RTT_MAX: Duration = Duration::from_millis(600);
 
-/// Round-trip time assumed for an unmeasured member when acting on evidence, so that a distant
-/// member has time to refute.
+/// Round-trip time assumed when probing a member whose real one was never measured. It is generous
+/// so that a distant member has time to respond.
 pub(super) const RTT_UNMEASURED: Duration = Duration::from_millis(100);
 
 /// Interval for notifying a suspect so that it can refute. This is Lifeguard's "buddy system"
 /// (section IV-C), but sent by the suspecting member and repeated until it responds.
 pub(super) const SUSPECT_PING_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Minimum suspicion time before a down report is accepted, if the member's port refuses this node
-/// too. A member in the active view has been probed directly and indirectly in that time. With a
-/// partial view, the same time applies to a member that two peers report as down.
+/// Minimum time that a member must have been suspect before this node accepts a peer's report that
+/// it is down, when there is corroboration. That is either a refused connection to the member or,
+/// in a large cluster, the same report from a second peer. The time is enough to probe a connected
+/// member directly and indirectly.
 pub(super) const REFUTATION_MIN: Duration = Duration::from_millis(70);
 
-/// Time to wait for a second peer's down report before dialing the member: two gossip rounds.
+/// After one peer reports a member as down, how long to wait for a second peer to confirm it before
+/// dialing the member to check. It equals two gossip rounds.
 pub(super) const SECOND_VERDICT: Duration = Duration::from_millis(100);
 
-/// Cluster size above which a down update is sent to the whole active view. The update starts at
-/// the 16 nodes connected to the member, and every other node needs it from two peers. The larger
-/// the cluster, the less often two of those 16 reach the same node (Janson et al., "Bootstrap
-/// percolation on the random graph", 2012).
+/// Cluster size above which the news that a member is down is gossiped to every connected peer
+/// instead of a few.
+///
+/// The news starts at the 16 nodes that were connected to the member, and every other node accepts
+/// it only from two different peers. The larger the cluster, the less often two of those 16 reach
+/// the same node (Janson et al., "Bootstrap percolation on the random graph", 2012).
 pub(super) const VERDICT_TO_ALL_BEYOND: usize = 400;
 
-/// Cluster size above which a second down report often fails to arrive. A node then waits less than
-/// one gossip round (below), so that it has its own evidence when the first peer retransmits.
+/// Cluster size above which a second peer rarely confirms in time that a member is down. A node
+/// then waits only [`SECOND_VERDICT_RARE`] before probing the member, so that it has its own
+/// evidence when the first peer repeats its report.
 const SECOND_VERDICT_RARE_BEYOND: usize = 3_000;
 const SECOND_VERDICT_RARE: Duration = Duration::from_millis(25);
 
-/// Returns how long to wait for a second down report in a cluster of this size.
+/// Returns how long to wait for a second peer to confirm that a member is down, in a cluster of
+/// this size.
 pub(super) fn second_verdict_timeout(members: usize) -> Duration {
     if members > SECOND_VERDICT_RARE_BEYOND { SECOND_VERDICT_RARE } else { SECOND_VERDICT }
 }
 
-/// Timeouts for a member whose port refused a connection. They would be too short for silence
-/// alone, but a busy host responds late rather than refusing.
+/// Shortened timeouts for a member whose port refused a connection. They are safe because an
+/// overloaded host responds late but does not refuse connections.
 pub(super) struct RefusalTimeouts {
     /// How long the member is probed before it is suspected.
     pub(super) probe: Duration,
@@ -95,20 +104,22 @@ pub(super) struct RefusalTimeouts {
     pub(super) suspicion: Duration,
 }
 
-/// Timeouts if only this node was refused, which may be due to a firewall between the two hosts. A
-/// live member receives six direct and six indirect probes in these 0.2 s.
+/// Timeouts for a member that refused a connection from this node only, which could be due to a
+/// firewall between the two hosts. A live member receives six direct and six indirect probes in
+/// these 0.2 s.
 pub(super) const REFUSED_ONE: RefusalTimeouts =
     RefusalTimeouts { probe: Duration::from_millis(70), suspicion: Duration::from_millis(130) };
 
-/// Timeouts if another member was refused too. A live member receives three direct and six indirect
-/// probes in these 0.1 s.
+/// Timeouts for a member that refused connections from both this node and another. A live member
+/// receives three direct and six indirect probes in these 0.1 s.
 pub(super) const REFUSED_TWO: RefusalTimeouts =
     RefusalTimeouts { probe: Duration::from_millis(15), suspicion: Duration::from_millis(85) };
 
-/// Maximum round-trip time to a helper for its response to arrive well within [`REFUSED_TWO`].
+/// Maximum round-trip time to the members that relay indirect probes for the short [`REFUSED_TWO`]
+/// timeouts to apply. Responses through more distant members would arrive too late.
 pub(super) const HELPER_NEAR: Duration = Duration::from_millis(30);
 
-/// How long another member's report of a refusal stays valid.
+/// How long a peer's report that a member's port refused its connection stays valid.
 pub(super) const REFUSAL_REPORT_TTL: Duration = Duration::from_millis(300);
 
 /// Interval between direct probes before a member is suspected.
@@ -119,67 +130,75 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(30);
 /// state change.
 pub(super) const EVIDENCE_COOLDOWN: Duration = Duration::from_secs(10);
 
-/// Maximum number of times that the suspicion timeout is extended for a suspect that has been heard
-/// from, and whose refutation is on the way.
+/// Maximum number of times that a suspect's timeout is extended because the suspect has sent a
+/// packet, so that its refutation is probably on the way.
 pub(super) const REPRIEVES_MAX: u8 = 3;
 
-/// Time allowed for another member's decision, as a multiple of the suspicion timeout, which that
-/// member may have extended.
+/// How long to wait for the outcome of another member's suspicion before probing the suspect, as a
+/// multiple of the suspicion timeout. The margin allows for that member extending its timeout.
 pub(super) const VERDICT_BY_OTHERS: u32 = 3;
 
-/// Jitter of fallback probes, per member in the cluster. Few members probe at the same time, and
-/// the rest learn the result.
+/// Random delay of a fallback probe, per member in the cluster. A fallback probe checks a suspect
+/// whose accuser never announced an outcome. The jitter lets a few members probe first, and the
+/// rest learn the result by gossip.
 pub(super) const FALLBACK_JITTER: Duration = Duration::from_millis(50);
 
-/// Cluster size above which that jitter stops growing.
+/// Cluster size above which the total of [`FALLBACK_JITTER`] stops growing.
 pub(super) const FALLBACK_JITTER_MEMBERS_MAX: usize = 200;
 
 /// Gossip interval. The first update is sent immediately; see also [`FIRST_SEEN_GOSSIP_INTERVAL`].
 pub(super) const GOSSIP_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Gossip interval for first sightings with a partial view. Failure detection does not depend on
-/// them, and they are most of the packets in a cold start.
+/// Gossip interval in a large cluster for updates that only say that a member was seen for the
+/// first time. It is longer because failure detection does not depend on these updates, and they
+/// are most of the packets in a cold start.
 pub(super) const FIRST_SEEN_GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Gossip fanout for updates that fit in one datagram, and (below) for larger batches.
+/// Number of peers that a batch of updates is gossiped to if it fits in one datagram. Larger
+/// batches use [`FANOUT_OF_MANY`].
 pub(super) const FANOUT_OF_FEW: usize = 8;
 pub(super) const FANOUT_OF_MANY: usize = 3;
 
 /// Maximum number of updates sent to one peer per round: 18 kB, which fits its datagram queue.
 pub(super) const UPDATES_PER_ROUND: usize = 16 * UPDATES_MAX;
 
-/// Maximum number of concurrent table transfers, and (below) the minimum interval between transfers
-/// to one member.
+/// Maximum number of peers that the membership table is sent to at once. [`TABLE_COOLDOWN`] is the
+/// minimum interval between transfers to one peer.
 pub(super) const TABLES_MAX: usize = 4;
 pub(super) const TABLE_COOLDOWN: Duration = Duration::from_secs(1);
 
-/// Backoff between table requests while many members have not been seen.
+/// Backoff between requests for a peer's whole membership table, while many members have not been
+/// seen yet.
 pub(super) const TABLE_REQUEST_BACKOFF: Backoff =
     Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
-/// Maximum number of heartbeats between comparisons while two neighbours disagree on which members
-/// are alive.
+/// Maximum number of heartbeats between requests for a neighbour's membership table, while the two
+/// nodes disagree on which members are alive.
 pub(super) const COMPARE_HEARTBEATS_MAX: u32 = 32;
 
-/// Timeout for a challenged member's new generation to arrive.
+/// Time that a member has to prove it is alive after a peer's table listed it as down. It is probed
+/// afterwards.
 pub(super) const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time after which a roster member that was never seen is declared down, in a small cluster.
 pub(super) const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Number of members that this timeout covers, and (below) the extra time for each further one.
-/// After a power cut all start at once, and one datagram carries about twenty updates.
+/// Cluster size up to which [`UNKNOWN_TIMEOUT`] applies unchanged. Each further member adds
+/// [`UNKNOWN_TIMEOUT_PER_MEMBER`], because after a power cut all members start at once and one
+/// datagram carries only about twenty updates.
 const UNKNOWN_TIMEOUT_MEMBERS: usize = 64;
 const UNKNOWN_TIMEOUT_PER_MEMBER: Duration = Duration::from_millis(30);
 
-/// Returns how long a member may stay unknown in a cluster of this size.
+/// Returns how long a member that was never seen has before it is declared down, in a cluster of
+/// this size.
 pub(super) fn unknown_timeout(members: usize) -> Duration {
     let later = u32::try_from(members.saturating_sub(UNKNOWN_TIMEOUT_MEMBERS)).unwrap_or(u32::MAX);
     UNKNOWN_TIMEOUT + UNKNOWN_TIMEOUT_PER_MEMBER.saturating_mul(later)
 }
 
-/// Returns the initial local health multiplier, minus 1, for a cluster of this size. All members
-/// may be starting at once, each with many handshakes.
+/// Returns the local health score to start with in a cluster of this size; timeouts are multiplied
+/// by the score plus 1. Large clusters start with longer timeouts, because all members might be
+/// starting at once and busy with handshakes.
 pub(super) fn health_at_start(members: usize) -> u32 {
     u32::try_from(members.saturating_sub(UNKNOWN_TIMEOUT_MEMBERS) / MEMBERS_PER_HEALTH)
         .unwrap_or(u32::MAX)
@@ -187,7 +206,8 @@ pub(super) fn health_at_start(members: usize) -> u32 {
 
 const MEMBERS_PER_HEALTH: usize = 16;
 
-/// Maximum time for which the initial multiplier is kept while members are still appearing.
+/// Maximum time after startup for which timeouts stay lengthened because other members are still
+/// starting.
 pub(super) const STARTUP_SLOWDOWN_MAX: Duration = Duration::from_secs(60);
 
 /// Interval for contacting members that have not been seen yet.
@@ -199,23 +219,25 @@ pub(super) const QUERIED_BY_ID_MAX: usize = 3 * UPDATES_MAX;
 /// Delay before querying peers about a newly joined member, because gossip usually arrives first.
 pub(super) const NEW_MEMBER_QUERY_DELAY: Duration = Duration::from_millis(500);
 
-/// Maximum number of buffered updates about nodes that are not in the roster yet, and (below) their
-/// lifetime. Gossip about a new member may arrive before its admission.
+/// Maximum number of buffered updates about nodes that are not in the roster yet. They are kept for
+/// [`EARLY_TTL`], because gossip about a new member can arrive before its admission.
 pub(super) const EARLY_MAX: usize = 32;
 pub(super) const EARLY_TTL: Duration = Duration::from_secs(10);
 
-/// Time after startup during which a node monitors only members of its active view, while some
-/// members are unseen. Its real neighbours may be about to start, and each substitute would cost a
-/// handshake.
+/// Time after startup during which a node monitors only members that it is already connected to, as
+/// long as some members have not been seen. Its true ring neighbours might be about to start, and
+/// connecting to temporary substitutes would waste handshakes.
 pub(super) const STARTUP_PERIOD: Duration = Duration::from_secs(10);
 
 /// Interval for contacting down or departed members in rotation, so that every partition heals.
 pub(super) const SEEK_AWAY: Duration = Duration::from_secs(1);
 
-/// The same interval when no member has gone away recently.
+/// Interval for contacting down or departed members once the membership has been stable for
+/// [`LONG_AWAY`].
 pub(super) const SEEK_LONG_AWAY: Duration = Duration::from_secs(5);
 
-/// Time without a membership change after which the longer interval applies.
+/// Time without a member going away or returning after which absent members are contacted only
+/// every [`SEEK_LONG_AWAY`].
 pub(super) const LONG_AWAY: Duration = Duration::from_secs(60);
 
 /// Maximum number of absent members contacted per round.
@@ -230,19 +252,19 @@ pub(super) const HELPERS: usize = 3;
 /// Per-peer rate limit for forwarding probes to members outside the active view.
 pub(super) const FORWARD_RATE_LIMIT: RateLimit = RateLimit { per_second: 1.0, burst: 32.0 };
 
-/// Maximum number of indirect-probe helpers listed in a status.
+/// Maximum number of members that a status lists as having been asked for an indirect probe.
 pub(super) const HELPERS_NAMED_MAX: usize = 6;
 
-/// Returns how long a member must have been suspect before a single peer's down report is accepted
-/// unverified: 0.6 s up to 1,000 members, and 0.9 s at 10,000. The peer may be lying and never have
-/// probed, so the suspicion and its refutation must have time to travel by gossip.
+/// Returns how long a member must have been suspect before this node accepts, without probing, a
+/// single peer's report that it is down: 0.6 s up to 1,000 members, and 0.9 s at 10,000. The peer
+/// could be lying, so the suspicion and its refutation must have had time to travel by gossip.
 pub(super) fn gossip_refutation_time(members: usize) -> Duration {
     Duration::from_millis(300).mul_f64((members as f64).log10().max(3.0) - 1.0)
 }
 
-/// Returns how long an accuser waits for a refutation: 0.9 s up to 4,600 members, and 1 s at
-/// 10,000. The accuser notifies the suspect directly, so this grows only as far as needed for
-/// others to accept the result.
+/// Returns how long a node waits for a member that it suspects to refute the suspicion: 0.9 s up to
+/// 4,600 members, and 1 s at 10,000. The suspect is notified directly, so the timeout grows only to
+/// stay above [`gossip_refutation_time`], which other nodes require before they accept the result.
 pub(super) fn suspicion_timeout(members: usize) -> Duration {
     Duration::from_millis(900).max(gossip_refutation_time(members) + 2 * GOSSIP_INTERVAL)
 }

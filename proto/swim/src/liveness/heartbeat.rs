@@ -32,42 +32,49 @@ use crate::overlay::Side;
 pub(super) struct HeartbeatMonitor {
     /// The member whose heartbeats are expected.
     expected: Option<NodeId>,
-    /// When that member's heartbeat arrived, if one has since this node sent its own.
+    /// When the expected member's last heartbeat arrived. Cleared each time this node sends its own
+    /// heartbeat.
     heartbeat_received: Option<Duration>,
     /// The token bucket for [`config::PHASE_SHIFT_LIMIT`].
     shifts: Option<TokenBucket>,
     /// The members from which a response is awaited, each with its side of the ring and its
     /// remaining probes.
     awaited: BTreeMap<NodeId, (Side, u8)>,
-    /// When this node last visited a member of the active view.
+    /// When this node last sent an extra heartbeat to a connected member that is not a ring
+    /// neighbour.
     visited: Duration,
     /// The hash of this node's replica.
     replica_hash: u32,
-    /// This node's replica hash and the expected member's, at that member's last heartbeat.
+    /// The replica hashes of this node and of its ring predecessor, as of the predecessor's last
+    /// heartbeat.
     last_replica_hashes: (u32, u32),
-    /// Number of consecutive heartbeats in which the expected member's view hash differed.
+    /// Number of consecutive heartbeats in which the ring predecessor disagreed with this node on
+    /// which members are alive.
     view_mismatches: u32,
-    /// The difference between the two view hashes, and for how many consecutive heartbeats it has
-    /// been the same.
+    /// The difference between this node's and its predecessor's hash of the live members, and for
+    /// how many consecutive heartbeats that difference has stayed the same.
     difference: (u32, u32),
 }
 
 impl HeartbeatMonitor {
-    /// Stops waiting for a member. Returns its side if it was being awaited.
+    /// Stops waiting for a response from a member. Returns the member's side of the ring if a
+    /// response was awaited.
     pub(super) fn forget(&mut self, node: NodeId) -> Option<Side> {
         self.awaited.remove(&node).map(|(side, _)| side)
     }
 
-    /// Compares the view hashes at a heartbeat. Returns whether to request the sender's table.
+    /// Compares this node's hash of the live members with the one in a received heartbeat. Returns
+    /// whether to request the sender's membership table.
     fn should_request_table(&mut self, own: u32, theirs: u32) -> bool {
-        // A view hash is a sum, so updates that both sides received leave the difference unchanged.
+        // Each hash is a sum over the live members, so an update that both nodes received leaves
+        // the difference unchanged.
         let (difference, (before, heartbeats)) = (own.wrapping_sub(theirs), self.difference);
         let heartbeats = if difference == before { heartbeats.wrapping_add(1) } else { 1 };
         self.difference = (difference, heartbeats);
         self.view_mismatches =
             if difference == 0 { 0 } else { self.view_mismatches.wrapping_add(1) };
-        // A changing difference means that updates are still in transit. A persistent one is
-        // retried with exponential backoff.
+        // If the difference keeps changing, updates are still in transit. If it stays the same,
+        // request the table, with exponential backoff.
         let lasts = heartbeats > 1 && heartbeats.is_power_of_two();
         difference != 0
             && (lasts || self.view_mismatches.is_multiple_of(config::COMPARE_HEARTBEATS_MAX))
@@ -93,7 +100,8 @@ impl Liveness {
         self.finish_input()
     }
 
-    /// Returns the member that this node monitors on one side; see [`config::STARTUP_PERIOD`].
+    /// Returns the ring neighbour that this node monitors on one side. During
+    /// [`config::STARTUP_PERIOD`], a neighbour outside the active view is not monitored.
     fn monitored(&self, side: Side) -> Option<NodeId> {
         let is_starting = self.now < self.started + config::STARTUP_PERIOD
             && self.table.count(State::Unknown) > 0;
@@ -102,12 +110,13 @@ impl Liveness {
             .filter(|node| !is_starting || self.overlay.active_view().contains(node))
     }
 
-    /// Returns whether this node is one of the two monitors of `node`.
+    /// Returns whether this node is one of the two ring neighbours that monitor `node`.
     pub(super) fn monitors(&self, node: NodeId) -> bool {
         [Side::After, Side::Before].into_iter().any(|side| self.monitored(side) == Some(node))
     }
 
-    /// Returns the other monitor of a member that this node monitors.
+    /// Each member is monitored by its two ring neighbours. If this node is one of those for
+    /// `node`, returns the other.
     pub(super) fn other_monitor(&self, node: NodeId) -> Option<NodeId> {
         let side =
             [Side::After, Side::Before].into_iter().find(|it| self.monitored(*it) == Some(node))?;
@@ -184,8 +193,8 @@ impl Liveness {
         else {
             return self.now + config::HEARTBEAT_INTERVAL;
         };
-        // The offset is random. Otherwise the successor would have to shift too, and so on around
-        // the ring forever.
+        // Pick a random offset. With a fixed one, the successor would have to shift its heartbeat
+        // too, and so on around the ring forever.
         let due = heard + self.rng.random_range(config::HEARTBEAT_OFFSET);
         if due > self.now { due } else { self.now.max(due + config::HEARTBEAT_INTERVAL) }
     }
@@ -238,7 +247,8 @@ impl Liveness {
     }
 
     fn set_direct_probe_timer(&mut self, node: NodeId) {
-        // A member with no measured round-trip time may be far away, and needs a handshake first.
+        // Wait longer for a member with no measured round-trip time, because it might be distant
+        // and needs a handshake first.
         let wait = if self.rtt(&node).is_some() {
             config::DIRECT_PROBE_TIMEOUT
         } else {
@@ -300,7 +310,8 @@ impl Liveness {
 mod tests {
     use super::*;
 
-    /// Returns at which of 70 heartbeats a table is requested, given the two view hashes at each.
+    /// Simulates 70 heartbeats and returns the numbers of those that trigger a table request.
+    /// `views` gives the local and remote membership hash for each.
     fn table_requests(views: impl Fn(u32) -> (u32, u32)) -> Vec<u32> {
         let mut watch = HeartbeatMonitor::default();
         (1..=70)

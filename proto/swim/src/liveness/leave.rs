@@ -23,7 +23,7 @@ const FORWARD_FANOUT: usize = 6;
 /// for all members stopping at once.
 const LEAVE_RATE_LIMIT: RateLimit = RateLimit { per_second: 10.0, burst: 100.0 };
 
-/// A signed announcement that one generation of a node has stopped.
+/// A node's signed announcement that its agent is stopping.
 pub(super) struct LeaveMessage {
     generation: Generation,
     signature: [u8; SIGNATURE_LEN],
@@ -91,7 +91,8 @@ impl Liveness {
         self.finish_input()
     }
 
-    /// Handles a leave message from `from`, which may be its own or forwarded.
+    /// Handles a leave message received from `from`, which is either the leaving node or a member
+    /// that forwards the message.
     pub(super) fn handle_leave(
         &mut self,
         from: NodeId,

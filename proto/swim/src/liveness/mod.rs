@@ -73,9 +73,9 @@ pub struct Outputs {
     /// Datagrams to send, each at most [`DATAGRAM_MAX`] bytes. Delivery is unreliable. A connection
     /// is opened if there is none.
     pub send: Vec<(NodeId, Vec<u8>)>,
-    /// A heartbeat, which gets no reply. If the transport acknowledges its packet, call
-    /// [`Liveness::on_heartbeat_acked`] before the next [`Liveness::on_timeout`]; otherwise the member is
-    /// probed.
+    /// A heartbeat datagram and its recipient. The recipient sends no reply. If the transport
+    /// acknowledges the packet, call [`Liveness::on_heartbeat_acked`] before the next
+    /// [`Liveness::on_timeout`]; otherwise the recipient is probed as a possible failure.
     pub beat: Option<(NodeId, Vec<u8>)>,
     /// A member whose replica appears to differ from ours; see [`Liveness::set_replica_hash`].
     pub differs: Option<NodeId>,
@@ -89,7 +89,8 @@ pub enum LivenessError {
     /// The datagram is malformed or of an unsupported version.
     #[error("not a liveness datagram of a version that this agent speaks")]
     Malformed,
-    /// The sender is not the peer that the datagram came from, or the receiver is another node.
+    /// The datagram names a sender other than the peer that it came from, or is addressed to
+    /// another node.
     #[error("the datagram names another sender or receiver")]
     Misattributed,
     /// A leave message has an invalid signature, or its forwarder exceeded the rate limit.
@@ -105,14 +106,16 @@ pub struct Liveness {
     generation: Generation,
     incarnation: Incarnation,
     now: Duration,
-    /// The wall-clock time of the latest input. Only used to bound plausible generations.
+    /// The wall-clock time of the latest input, in Unix milliseconds. Used only to reject
+    /// implausibly large restart counters in gossip.
     wall_ms: u64,
     /// When the roster first contained other members.
     started: Duration,
     rng: StdRng,
     timers: Timers,
     table: Table,
-    /// Extra state for the members that this node has interacted with. Bounded by the roster.
+    /// Extra state for the members that this node has interacted with. Has at most one entry per
+    /// member.
     details: BTreeMap<NodeId, MemberDetails>,
     overlay: Overlay,
     monitor: HeartbeatMonitor,
@@ -126,8 +129,9 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// Creates the detector for node `me`. `boot` must be non-zero and larger than at any earlier
-    /// start. `active_view_max` limits the active view; see [`crate::overlay`].
+    /// Creates the detector for node `me`. `boot` identifies this run of the agent: it must be
+    /// non-zero and larger than in any earlier run. `active_view_max` limits the number of members
+    /// to stay connected to; see [`crate::overlay`].
     pub fn new(me: NodeId, boot: u64, kept_max: usize, rng: StdRng) -> Self {
         Self {
             generation: Generation { node: me, boot: boot.max(BOOT_UNKNOWN + 1), renewal: 0 },
@@ -157,14 +161,14 @@ impl Liveness {
         })
     }
 
-    /// Returns the active view: the members that this node stays connected to. Any input may change
-    /// it.
+    /// Returns the active view: the members that this node stays connected to. It can change with
+    /// every call that passes an input to the detector.
     pub fn active_view(&self) -> &ActiveView {
         self.overlay.active_view()
     }
 
-    /// Returns when to call [`Liveness::on_timeout`], on the [`Now::mono`] clock. Any input may change
-    /// it.
+    /// Returns when to call [`Liveness::on_timeout`], on the [`Now::mono`] clock. Query it again
+    /// after every input, because any input can change it.
     pub fn next_deadline(&self) -> Option<Duration> {
         self.timers.next_deadline()
     }
@@ -175,7 +179,7 @@ impl Liveness {
         self.timers.multiplier()
     }
 
-    /// Sets the members from the roster. `ring` may or may not contain this node.
+    /// Sets the cluster's members. This node is added to `ring` if it is missing.
     pub fn set_members(&mut self, now: Now, ring: Ring) -> Outputs {
         if self.begin_input(now) {
             if self.table.len() == 1 {
@@ -197,8 +201,8 @@ impl Liveness {
         self.finish_input()
     }
 
-    /// Reports an established connection to `node` and its round-trip time. A member that was away
-    /// is contacted immediately.
+    /// Reports an established connection to `node` and its round-trip time. If the member is not
+    /// considered alive, this node announces itself to it immediately.
     pub fn on_connected(&mut self, now: Now, node: NodeId, rtt: Duration) -> Outputs {
         if self.begin_input(now) && self.table.index_of(&node).is_some() {
             self.overlay.record_rtt(node, rtt);
@@ -214,7 +218,8 @@ impl Liveness {
     pub fn on_timeout(&mut self, now: Now) -> Outputs {
         self.begin_input(now);
         while let Some(timer) = self.timers.pop_due(self.now) {
-            // A timer may depend on the changes made by the previous one.
+            // Refresh the active view before each timer, because the previous timer might have
+            // changed a member's state.
             self.overlay.refresh();
             match timer {
                 LivenessTimer::Heartbeat => self.send_heartbeat(),
@@ -263,7 +268,8 @@ impl Liveness {
         self.details.entry(node).or_default()
     }
 
-    /// Returns the current record of another member, if one of its generations is known.
+    /// Returns the latest known state of another member, or `None` if this node has never heard of
+    /// it running.
     fn known_update(&self, node: &NodeId) -> Option<MemberUpdate> {
         self.table.get(self.table.index_of(node)?)
     }

@@ -79,8 +79,9 @@ impl Liveness {
         for claim in claims {
             self.handle_update(from, claim, message == Message::Feed);
         }
-        // The peer does not know our current generation, and may be about to declare us down. Any
-        // response corrects that.
+        // The peer addressed an outdated generation of this node, and might be about to declare it
+        // down. Any response carries the current generation, so send an empty one if no other is
+        // due.
         let answers_peer = matches!(message, Message::Ping(_) | Message::Announce(_));
         if dst != self.generation && !answers_peer && message != Message::Feed {
             self.send(from, Message::Feed, Vec::new());
@@ -89,8 +90,9 @@ impl Liveness {
         Ok(())
     }
 
-    /// Records that a member sent a message, and returns whether to process it. A generation that
-    /// is down or outdated is only informed of that.
+    /// Records that a member sent a message, and returns whether to process the message. If the
+    /// sender's generation is outdated or marked down here, notifies the sender and returns
+    /// `false`.
     fn accept_sender(
         &mut self,
         life: Generation,
@@ -98,8 +100,8 @@ impl Liveness {
         message: Option<&Message>,
     ) -> bool {
         let (node, now) = (life.node, self.now);
-        // A peer that considered us down announces itself or says so. A newly started peer also
-        // announces itself, but has a new generation.
+        // Note whether the peer had considered this node down, which these two messages indicate. A
+        // restarted peer also sends `Announce`, but is recognized by its new generation.
         let missed_us = matches!(message, Some(Message::Announce(_) | Message::TurnUndead));
         let missed_us =
             missed_us && self.known_update(&node).is_some_and(|it| !it.state.is_active());
@@ -111,8 +113,9 @@ impl Liveness {
             Cause::ReportedBy(node),
         );
         match self.known_update(&node) {
-            // The response is addressed to the later generation, which makes a rolled-back node
-            // advance past it.
+            // The sender uses an older generation than the one known here, for example after a disk
+            // rollback. A response addressed to the newer generation makes it advance past that. A
+            // `Feed` gets no response, to avoid a loop.
             Some(known) if known.generation > life && message == Some(&Message::Feed) => {}
             Some(known) if known.generation > life => self.send(node, Message::Feed, Vec::new()),
             Some(known) if !known.state.is_active() => {
@@ -126,8 +129,9 @@ impl Liveness {
         false
     }
 
-    /// Informs a peer which of the members that it considers alive are down here. Its own ring
-    /// predecessor may not know of them.
+    /// Sends `peer` the members that it lists as alive but that are down according to this node.
+    /// The peer normally repairs its table from its ring predecessor, which might have missed the
+    /// same updates.
     fn send_corrections(&mut self, peer: NodeId, claims: &[MemberUpdate]) {
         let is_down = |claim: &MemberUpdate| {
             let known =
@@ -188,13 +192,12 @@ impl Liveness {
         }
     }
 
-    /// Applies a member update from the peer `from`. `is_old` means that it is a table entry and
-    /// not recent gossip.
+    /// Applies a member update from the peer `from`. `is_old` means that the update comes from the
+    /// peer's table and not from recent gossip.
     ///
-    /// A down report is accepted only once the member has been suspect for about the suspicion
-    /// timeout, because the accuser gossips the suspicion first and the member needs time to refute
-    /// it. This node verifies an earlier report itself. So no single member can get a responsive
-    /// member declared down.
+    /// A report that a member is down is accepted only once the member has been suspect for about
+    /// the suspicion timeout, so that it has had time to refute. If the report comes sooner, this
+    /// node probes the member itself. So no single peer can get a responsive member declared down.
     fn handle_update(&mut self, from: NodeId, claim: MemberUpdate, is_old: bool) {
         let (node, cause) = (claim.generation.node, Cause::ReportedBy(from));
         if node == self.generation.node {
@@ -225,8 +228,9 @@ impl Liveness {
         }
     }
 
-    /// Remembers that a node is alive although it is not in the roster, since its admission may be
-    /// in transit. A later update can cancel this.
+    /// Buffers an update that a node is alive although it is not in the roster yet, because its
+    /// admission might still be in transit. A later update about the node replaces or removes the
+    /// buffered one.
     fn buffer_early_update(&mut self, from: NodeId, claim: MemberUpdate) {
         let is_of_node = |known: &MemberUpdate| known.generation.node == claim.generation.node;
         self.early_updates.retain(|(heard, _, known)| {
@@ -251,11 +255,11 @@ impl Liveness {
         }
     }
 
-    /// Returns whether the member has been suspect long enough to have refuted this down report
-    /// from `from`.
+    /// Returns whether a member that `from` reports as down has been suspect long enough to have
+    /// refuted the suspicion.
     ///
-    /// The time is short if its port refuses this node too and no indirect response has come. It is
-    /// also short for a second peer's report, unless the member has just responded to this node.
+    /// The required time is short if there is corroboration: the member's port refused this node
+    /// too, or a different peer has already reported it as down and it has not responded recently.
     fn had_time_to_refute(&self, from: NodeId, seat: RingIndex, verdict: &MemberUpdate) -> bool {
         let node = verdict.generation.node;
         let is_second = |note: &MemberDetails| {

@@ -20,24 +20,27 @@ use crate::overlay::{DIALLED_WITHIN, RingIndex, Side, dials_first};
 /// Progress of the attempts to reach unseen and absent members.
 #[derive(Debug, Default)]
 pub(super) struct ReconnectState {
-    /// Round-robin cursors for the active view and (below) for absent members. Each node starts
-    /// after its own ID, so that different nodes contact different members.
+    /// Round-robin cursor: the last unseen member of the active view that was contacted. Each node
+    /// starts after its own ID, so that different nodes contact different members.
     last_kept: Option<NodeId>,
     last_away: Option<NodeId>,
-    /// Round-robin cursor for the unseen members that are queried by ID.
+    /// Round-robin cursor: the last unseen member that a peer was asked about by ID.
     last_named: Option<NodeId>,
     /// When absent members are contacted next.
     away_due: Duration,
     /// When a member last went away or came back.
     last_churn: Duration,
-    /// The number of table requests since the roster changed, and the earliest time for the next.
+    /// How often a peer's membership table was requested since the roster changed, and the earliest
+    /// time for the next request.
     tables: (u32, Duration),
-    /// When this node last saw a member of its initial roster for the first time.
+    /// The last time that a member of the startup roster was seen for the first time. A recent
+    /// value means that other members are still starting.
     pub(super) last_first_seen: Option<Duration>,
 }
 
 impl ReconnectState {
-    /// Records that a member went away or came back, so others may follow.
+    /// Records that a member went away or came back. Absent members are then contacted sooner,
+    /// because more changes are likely.
     pub(super) fn record_churn(&mut self, now: Duration) {
         self.last_churn = now;
         self.away_due = self.away_due.min(now + config::SEEK_AWAY);
@@ -69,8 +72,9 @@ impl Liveness {
             && self.now < self.started + config::STARTUP_SLOWDOWN_MAX
     }
 
-    /// Contacts absent members immediately. This node was considered down, so the members that it
-    /// considers down may be reachable again too.
+    /// Contacts absent members immediately. Called when this node learns that it was considered
+    /// down: a partition has probably healed, so the members that it considers down might be
+    /// reachable again.
     pub(super) fn reconnect_now(&mut self) {
         self.reconnect.away_due = self.now;
     }
@@ -79,7 +83,8 @@ impl Liveness {
         if self.table.count(State::Unknown) > 0 {
             let wait = config::SEEK_UNKNOWN * self.timers.multiplier();
             self.timers.set_no_later_than(self.now + wait, LivenessTimer::Reconnect);
-            // Request the next table on time, even if the regular rounds are far apart.
+            // Also wake up when the next table request is due, because the regular reconnect rounds
+            // can be far apart on a slow host.
             if self.reconnect.tables.1 > self.now {
                 self.timers.set_no_later_than(self.reconnect.tables.1, LivenessTimer::Reconnect);
             }
@@ -121,8 +126,9 @@ impl Liveness {
         }
     }
 
-    /// Returns whether this node should contact an unseen member of its active view. That opens a
-    /// connection, so with a partial view it first waits if the other side is meant to dial.
+    /// Returns whether this node should contact a member of its active view that it has not seen
+    /// yet. In a large cluster, the node with the higher ID first waits for the other to dial, to
+    /// avoid duplicate connections.
     fn should_contact(&self, node: &NodeId) -> bool {
         let Some(seat) = self.table.index_of(node) else { return false };
         let waits = self.overlay.active_view().is_partial
@@ -137,11 +143,12 @@ impl Liveness {
         self.now < self.table.since(seat) + time * self.timers.multiplier()
     }
 
-    /// Contacts a few absent members, in rotation. If many nodes look for few members, each does so
-    /// less often.
+    /// Contacts a few down or departed members, in rotation. The rate is scaled so that each absent
+    /// member is contacted by about [`config::SEEKERS`] nodes per round.
     fn contact_absent(&mut self) {
         let alive = self.table.count(State::Alive);
-        // On a slow host the first handshakes take seconds, and more dials would only delay them.
+        // Wait before dialing unseen members outside the active view. On a slow host the first
+        // handshakes take seconds, and more dials would only delay them.
         let has_waited = self.now >= self.started + config::SEEK_AWAY * self.timers.multiplier();
         let unmet = if alive == 0 && has_waited { self.table.count(State::Unknown) } else { 0 };
         let share = ((self.absent_count() + unmet) * config::SEEKERS) as f64 / (alive + 1) as f64;
@@ -174,8 +181,8 @@ impl Liveness {
         }
     }
 
-    /// Queries `node` for unseen members by ID, in rotation. Once most members are known, a random
-    /// part of its table would rarely contain the rest.
+    /// Asks `node` about specific unseen members, in rotation. Used once most members are known,
+    /// when a random sample of its table would rarely contain the missing ones.
     fn query_unseen_by_id(&mut self, node: NodeId) {
         let has_just_joined = |seat| {
             self.table.since(seat) > self.started
@@ -203,13 +210,15 @@ impl Liveness {
         self.table.others().filter(|seat| self.table.state(*seat) == State::Unknown)
     }
 
-    /// Declares down the members that were not seen in time. They get longer if this host is slow.
+    /// Declares down the members that were not seen within the timeout. The timeout is longer if
+    /// this host is slow.
     pub(super) fn expire_unknown(&mut self) {
         let timeout = config::unknown_timeout(self.table.len()) * self.timers.multiplier();
         for seat in self.unknown_members().collect::<Vec<_>>() {
             let deadline = self.table.since(seat) + timeout;
             if self.now < deadline {
-                // The timeout may shrink after the next heartbeat.
+                // Check again within one heartbeat interval, because the timeout shrinks as this
+                // host's health recovers.
                 self.timers.set_no_later_than(
                     deadline.min(self.now + config::HEARTBEAT_INTERVAL),
                     LivenessTimer::ExpireUnknown,

@@ -9,16 +9,16 @@ use peerage_types::time::HumanDuration;
 /// The liveness state of a member, as seen by this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// In the roster but not seen yet. This lasts up to three seconds, or longer with hundreds of
-    /// members.
+    /// The member is in the roster but has not been seen yet. This lasts up to three seconds, or
+    /// longer with hundreds of members.
     Unknown,
-    /// Responds directly or through another member.
+    /// The member responds, directly or through another member.
     Alive,
-    /// Did not respond, and will be declared down unless it refutes the suspicion.
+    /// The member did not respond, and will be declared down unless it refutes the suspicion.
     Suspect,
-    /// Responds neither to this node nor to others.
+    /// The member responds neither to this node nor to others.
     Down,
-    /// Sent a leave message because its agent was stopped.
+    /// The member sent a leave message because its agent was stopped.
     Left,
 }
 
@@ -44,12 +44,12 @@ impl fmt::Display for State {
 /// Evidence that a member has failed, from weakest to strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Evidence {
-    /// It did not respond to the member that monitors it.
+    /// The member missed a heartbeat, or did not acknowledge one.
     Missed,
-    /// A dial timed out or the connection broke. This is a form of silence, so the member gets as
-    /// long to refute as after a missed heartbeat.
+    /// Dialing the member timed out, or the connection broke. The member gets as long to prove that
+    /// it is alive as after a missed heartbeat.
     Unreachable,
-    /// Its host reported that nothing is listening on its port.
+    /// The member's host reported that nothing is listening on the agent's port.
     Refused,
 }
 
@@ -67,56 +67,58 @@ pub struct ProbeAttempts {
 /// How an absent member came back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoveryKind {
-    /// Its agent restarted, with or without its host.
+    /// The member's agent restarted, with or without a reboot of the host.
     Restarted,
-    /// Its agent kept running and considered this node down, so the network had failed.
+    /// The member's agent kept running and had marked this node as down too, so the network had
+    /// failed.
     CutOff,
-    /// Its agent kept running, so either the network failed or the host stalled.
+    /// The member's agent kept running, so either the network failed or its host stalled.
     SameBoot,
 }
 
 /// The reason for a member's current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateReason {
-    /// It was just added to the roster.
+    /// The member was just added to the roster.
     Taught,
-    /// It was seen for the first time.
+    /// The member was seen for the first time.
     Met,
-    /// It responded after being suspected.
+    /// The member responded after being suspected.
     Answered,
-    /// It came back after an absence.
+    /// The member came back after an absence.
     Back {
-        /// How long it was away; zero if it was back before its absence was detected.
+        /// How long the member was away; zero if it was back before its absence was detected.
         after: Duration,
-        /// How it came back.
+        /// What had caused the absence, as far as is known.
         how: RecoveryKind,
     },
-    /// It responded neither to direct nor to indirect probes.
+    /// The member responded neither to direct nor to indirect probes.
     NoAnswer {
         /// The unanswered probes.
         tried: ProbeAttempts,
     },
-    /// Another member reported it as suspect or down.
+    /// Another node reported the member as suspect or down.
     Told {
-        /// The member that sent the report, which may itself have forwarded it.
+        /// The node that sent the report. It is not necessarily the node that detected the failure.
         by: NodeId,
-        /// Time since this node last heard from it; `None` if the two had not communicated
-        /// recently.
+        /// Time since this node last heard from the reported member; `None` if the two had not
+        /// communicated recently.
         silent: Option<Duration>,
     },
-    /// Its host reported that nothing is listening on its port, and it did not respond to probes.
+    /// The member's host reported that nothing is listening on the agent's port, and the member did
+    /// not respond to probes.
     Refused {
         /// The unanswered probes.
         tried: ProbeAttempts,
     },
-    /// It sent a leave message.
+    /// The member sent a leave message.
     Goodbye,
-    /// It has not been seen since this agent started.
+    /// The member has not been seen since this agent started.
     NeverHeard,
 }
 
 impl StateReason {
-    /// Describes the reason for an operator. `name` gives the display name of a node.
+    /// Describes the reason for an operator. The callback returns the display name of a node.
     pub fn describe(&self, name: impl Fn(&NodeId) -> String) -> String {
         match self {
             Self::Taught => "newly in the roster".into(),
@@ -178,18 +180,19 @@ impl ProbeAttempts {
 pub struct MemberStatus {
     /// The liveness state.
     pub state: State,
-    /// When it entered this state, on the [`peerage_types::time::Now::mono`] clock.
+    /// When the member entered this state, on the [`peerage_types::time::Now::mono`] clock.
     pub since: Duration,
     /// The reason for this state.
     pub why: StateReason,
-    /// The boot number of its latest known generation; `None` if it has not been seen yet.
+    /// The number that identifies the latest known run of the member's agent; `None` if the member
+    /// has not been seen yet.
     pub boot: Option<u64>,
-    /// Whether it was alive at any time since this agent started.
+    /// Whether the member was alive at any time since this agent started.
     pub was_alive: bool,
-    /// When it was last heard from directly, on the [`peerage_types::time::Now::mono`] clock. Only
-    /// the two monitored members are heard from continuously.
+    /// When the member was last heard from directly, on the [`peerage_types::time::Now::mono`]
+    /// clock. Only this node's two ring neighbours are heard from continuously.
     pub heard: Option<Duration>,
-    /// The member through which it responds, while it does not respond directly.
+    /// The node that relays this member's responses while the direct path to it is broken.
     pub through: Option<NodeId>,
 }
 

@@ -22,18 +22,20 @@ use super::timers::{LivenessTimer, ProbeStep};
 use super::transition::Cause;
 use super::{Evidence, Liveness, Outputs, ProbeAttempts, State, config};
 
-/// The probe number that this node uses. Responses are matched by member, not by number.
+/// The sequence number of an ordinary probe. It is constant because responses are matched by
+/// member, not by number.
 const ANY_PROBE: u8 = 0;
 
-/// The probe number that informs a helper that the member's port refused the sender.
+/// A reserved probe sequence number. In a request for an indirect probe, it signals that the
+/// target's port refused the sender's connection.
 pub(super) const REFUSED_PROBE: u8 = 255;
 
 impl Liveness {
     /// Reports evidence that `node` has failed.
     ///
     /// The member is probed immediately, directly and indirectly. If it does not respond it is
-    /// suspected, and declared down unless it refutes: 0.2 s after a refusal, or 0.1 s if a second
-    /// member was refused too.
+    /// suspected, and then declared down unless it refutes the suspicion. If its port refused the
+    /// connection, that takes 0.2 s, or 0.1 s if it refused a second member too.
     pub fn on_evidence(&mut self, now: Now, node: NodeId, evidence: Evidence) -> Outputs {
         if self.begin_input(now) {
             if evidence == Evidence::Unreachable {
@@ -46,8 +48,9 @@ impl Liveness {
         self.finish_input()
     }
 
-    /// Returns whether a refused port should start a probe. A helper that forwards a probe is
-    /// refused too; if it recruited its own helpers, every node would dial the dead member.
+    /// Returns whether to start probing `node` after its port refused a connection. Returns `false`
+    /// if this node was only relaying another member's probe. If each relay asked further relays,
+    /// every node would end up dialing the dead member.
     fn should_probe_on_refusal(&self, node: NodeId) -> bool {
         let kept = self.overlay.active_view();
         let is_asked = self.details.get(&node).is_some_and(|note| note.attempts.is_some());
@@ -75,7 +78,8 @@ impl Liveness {
             Evidence::Refused => self.refusal_timeouts(node).probe,
         };
         let probe_time = match (evidence, claim.state, self.rtt(&node)) {
-            // The node that raised the suspicion has already probed, and the port refuses us too.
+            // No probing time is needed: the node that raised the suspicion has already probed the
+            // member, and its port refuses this node too.
             (Evidence::Refused, State::Suspect, _) => Duration::ZERO,
             (_, _, None) => probe_time.max(config::RTT_UNMEASURED.mul_f64(1.5)),
             _ => probe_time,
@@ -133,9 +137,9 @@ impl Liveness {
         self.set_member_timer(node, ProbeStep::RepeatProbe, config::PROBE_INTERVAL);
     }
 
-    /// Asks a few members of the active view to probe `node`. After a refusal, a monitor of the
-    /// member also asks the other monitor, which acts on its own refusal while other helpers may
-    /// not.
+    /// Asks a few members of the active view to probe `node`. If the port of `node` refused this
+    /// node and the two are ring neighbours, also asks its other ring neighbour. Unlike a random
+    /// relay, that neighbour acts on being refused itself.
     fn probe_indirectly(&mut self, node: NodeId) {
         let Some(target) = self.known_update(&node) else { return };
         let drawn =
@@ -185,8 +189,8 @@ impl Liveness {
         side.into_iter().for_each(|side| self.probe_next_neighbours(side));
     }
 
-    /// Sets the suspicion timeout. `base` is extended for a long round trip, or if this host is
-    /// slow or may be missing packets.
+    /// Sets the suspicion timeout. `base` is extended if the round trip to the member is long, or
+    /// if this host is slow or seems to be losing packets.
     fn set_suspicion_timer(&mut self, node: NodeId, base: Duration) {
         let rtt = self.rtt(&node).unwrap_or(config::RTT_UNMEASURED);
         let wait = base.max(rtt * 4) * self.timers.suspicion_multiplier();
@@ -217,12 +221,13 @@ impl Liveness {
 
     /// Handles another member's suspicion of `node`.
     ///
-    /// A suspect in the active view is probed too, so that it can refute at once and a refused port
-    /// gives this node its own evidence. The suspect's other monitor decides independently, because
-    /// the accuser may be slow or fail.
+    /// If this node is connected to the suspect, it probes it too. The suspect can then refute at
+    /// once, or a refused port gives this node its own evidence. A ring neighbour of the suspect
+    /// runs the full failure detection itself, in case the accuser is slow or fails.
     pub(super) fn on_remote_suspicion(&mut self, node: NodeId, was_watched: bool) {
-        // When a monitored member is suspected, monitoring moves to the next one. A list of false
-        // suspicions must not make this node probe the whole ring.
+        // Full probing is limited to connected members and to a few at a time. Each suspicion moves
+        // monitoring on to the next member, so a list of false suspicions could otherwise make this
+        // node probe the whole ring.
         match self.overlay.active_view().contains(&node) {
             true if was_watched && self.timers.active_probes() < config::CHECKS_MAX => {
                 self.start_probing(node, Evidence::Missed);
@@ -233,8 +238,9 @@ impl Liveness {
         self.schedule_fallback_probe(node);
     }
 
-    /// Handles a premature report from `from` that a suspect is down. Probing a member outside the
-    /// active view needs a handshake, so in that case this node first waits for a second report.
+    /// Handles a report from `from` that `node` is down, received before `node` has had time to
+    /// refute it. This node verifies the report by probing. If that would need a new connection, it
+    /// first waits for a second peer's report.
     pub(super) fn on_premature_verdict(&mut self, from: NodeId, node: NodeId) {
         let is_partial = self.overlay.active_view().is_partial;
         if is_partial {
@@ -249,13 +255,14 @@ impl Liveness {
         }
     }
 
-    /// Verifies a premature down report by probing, now or shortly if too many probes are running.
+    /// Probes a member that a peer reported as down before the member had time to refute it.
+    /// Postpones the probe if too many are running.
     pub(super) fn check_verdict(&mut self, node: NodeId) {
         if self.timers.active_probes() < config::CHECKS_MAX {
             self.start_probing(node, Evidence::Unreachable);
             if self.details_mut(node).evidence.is_some() {
-                // Part of the suspicion timeout has already elapsed on the member that declared it
-                // down.
+                // Use a shorter timeout than the full suspicion timeout, because the reporting peer
+                // has already waited for a refutation.
                 self.set_suspicion_timer(node, config::gossip_refutation_time(self.table.len()));
             }
         } else {
@@ -272,7 +279,8 @@ impl Liveness {
         let members = self.table.len();
         let apart =
             config::FALLBACK_JITTER * members.min(config::FALLBACK_JITTER_MEMBERS_MAX) as u32;
-        // The deadline only triggers a probe, so it does no harm if it is early.
+        // The deadline is only an estimate of when the accuser should have decided. Being early is
+        // harmless, because it only triggers a probe.
         let wait = config::suspicion_timeout(members) * config::VERDICT_BY_OTHERS;
         let deadline = self.now + wait + apart.mul_f64(self.rng.random());
         self.timers.set(deadline, LivenessTimer::Member(node, ProbeStep::FallbackProbe));

@@ -31,38 +31,42 @@ const QUEUED: u8 = 2;
 /// Extra per-member state, allocated on demand.
 #[derive(Debug, Default)]
 pub(super) struct MemberDetails {
-    /// The reason for its state; `None` if it was only added to the roster or seen for the first
-    /// time.
+    /// The reason for the member's state; `None` if it was only added to the roster or seen for the
+    /// first time.
     pub(super) reason: Option<StateReason>,
-    /// When it was last heard from directly.
+    /// When the member was last heard from directly.
     pub(super) last_heard: Option<Duration>,
-    /// When this node last sent it a periodic visit.
+    /// When this node last sent the member an extra heartbeat to test the connection.
     pub(super) visited: Option<Duration>,
-    /// When it was last sent the whole table.
+    /// When this node last sent the member the whole membership table.
     pub(super) table_sent: Option<Duration>,
-    /// The member through which it responds, while it does not respond directly.
+    /// The node that relays this member's responses while the direct path to it is broken.
     pub(super) through: Option<NodeId>,
-    /// When the unanswered probes began, and their record. `over` is not filled in.
+    /// When the current series of unanswered probes began, and the probes sent so far.
+    /// [`ProbeAttempts::over`] is not filled in.
     pub(super) attempts: Option<(Duration, ProbeAttempts)>,
-    /// The evidence against it, kept while it is being probed and until it is alive again.
+    /// The evidence that the member has failed. Set when probing starts, and cleared when the
+    /// member proves to be alive.
     pub(super) evidence: Option<Evidence>,
-    /// When a peer last reported that this member's port refused it.
+    /// When a peer last reported that this member's port refused the peer's connection.
     pub(super) refusal_reported: Option<Duration>,
-    /// The end of the cooldown in which evidence is ignored, because it responded despite earlier
-    /// evidence.
+    /// The time until which evidence that the member has failed is ignored, because earlier
+    /// evidence proved false.
     pub(super) trusted_until: Duration,
-    /// The first peer that prematurely reported it as down during the current suspicion. Unused
-    /// with a full view, where verifying each report is cheap.
+    /// The first peer that reported this member as down during the current suspicion, before the
+    /// member had time to refute. Unused in a full mesh, where each report is verified by probing.
     pub(super) first_down_reporter: Option<NodeId>,
-    /// Whether it considered this node down while it was away.
+    /// Whether the member considered this node down during its own absence, which points to a
+    /// network partition.
     pub(super) missed_us: bool,
-    /// How many times its suspicion timeout was extended.
+    /// How many times the member's suspicion timeout was extended.
     pub(super) reprieves: u8,
-    /// Its latest generation whose leave message was forwarded.
+    /// The generation in the member's last leave message that this node forwarded. It prevents
+    /// forwarding the same message twice.
     pub(super) forwarded_leave: Option<Generation>,
-    /// Rate limiter for the leave messages that it sends or forwards.
+    /// Rate limiter for the leave messages that this member sends or forwards.
     pub(super) leave_limiter: Option<TokenBucket>,
-    /// Rate limiter for forwarding its probes to members outside the active view.
+    /// Rate limiter for relaying this member's indirect probes to nodes outside the active view.
     pub(super) forward_limiter: Option<TokenBucket>,
 }
 
@@ -74,7 +78,8 @@ pub(super) struct Table {
     rows: Vec<Row>,
     /// The number of other members in each state.
     counts: [usize; 5],
-    /// The sum of the hashes of all alive or suspect generations.
+    /// An order-independent hash of the other members that are alive or suspect: the sum of the
+    /// hashes of their generations.
     view: u32,
 }
 
@@ -147,7 +152,8 @@ impl Table {
         }
     }
 
-    /// Returns a member's row as an update, if one of its generations is known.
+    /// Returns a member's current state as an update, or `None` if this node has never heard of it
+    /// running.
     pub(super) fn get(&self, index: RingIndex) -> Option<MemberUpdate> {
         let Row { boot, renewal, incarnation, state, .. } = self.rows[index];
         let life = Generation { node: self.id(index), boot, renewal };
@@ -179,8 +185,8 @@ impl Table {
         before
     }
 
-    /// Returns a hash that is equal on all nodes that consider the same generations alive or
-    /// suspect. `own` is this node's generation.
+    /// Returns a hash of the members that are alive or suspect, which is equal on all nodes that
+    /// agree on them. `own` is this node's generation, which is included.
     pub(super) fn view_hash(&self, own: &Generation) -> u32 {
         self.view.wrapping_add(hash(own))
     }

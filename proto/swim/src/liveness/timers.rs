@@ -8,11 +8,12 @@ use peerage_types::id::NodeId;
 /// How late a timer may fire before the host counts as stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(60);
 
-/// The worst local health score, which is the multiplier minus 1 (Lifeguard's saturation limit).
+/// The worst local health score (the saturation limit in the Lifeguard paper). Timeouts are
+/// multiplied by the score plus 1.
 const HEALTH_WORST: u32 = 8;
 
-/// The most that unanswered probes add to the suspicion timeout multiplier. A fully isolated node
-/// still declares the last member down 4.5 s after probing it.
+/// Maximum amount that unanswered probes add to the multiplier of the suspicion timeout. With this
+/// cap, a fully isolated node still declares a member down 4.5 s after probing it.
 const PROBE_PENALTY_MAX: u32 = 4;
 
 /// A timer of the detector. Each value is scheduled at most once.
@@ -28,7 +29,7 @@ pub(super) enum LivenessTimer {
     Reconnect,
     /// Declare down the roster members that were never seen.
     ExpireUnknown,
-    /// Probe the challenged members that have not responded.
+    /// Probe the members that a peer's table listed as down and that have not refuted this.
     Challenges,
     /// Take the next step for an unresponsive member.
     Member(NodeId, ProbeStep),
@@ -41,7 +42,7 @@ pub(super) enum ProbeStep {
     ProbeMonitored,
     /// Probe a member that there is evidence against.
     RepeatProbe,
-    /// Suspect that member.
+    /// Mark the member as suspect, because it has not answered the probes.
     Suspect,
     /// Notify a suspect so that it can refute.
     PingSuspect,
@@ -49,7 +50,7 @@ pub(super) enum ProbeStep {
     DeclareDown,
     /// Probe a suspect that only one peer has reported as down.
     CheckVerdict,
-    /// Probe a member that others suspect, because no outcome has arrived.
+    /// Probe a member that another node suspects, because that node never announced the outcome.
     FallbackProbe,
 }
 
@@ -148,9 +149,10 @@ impl Timers {
         if late < STALL_THRESHOLD {
             return;
         }
-        // One step more than the next heartbeat will subtract.
+        // Add 2 for a net increase of 1, because the next heartbeat subtracts 1.
         self.health = (self.health + 2).min(HEALTH_WORST);
-        // The heartbeat is not postponed, because its receiver has already waited long enough.
+        // Postpone all timers by the length of the stall, except the heartbeat, which its receiver
+        // is already waiting for.
         let moved =
             self.deadlines.iter_mut().filter(|(timer, _)| **timer != LivenessTimer::Heartbeat);
         moved.for_each(|(_, deadline)| *deadline += late);
@@ -160,19 +162,18 @@ impl Timers {
         self.queue = self.deadlines.iter().map(|(timer, deadline)| (*deadline, *timer)).collect();
     }
 
-    /// Raises the local health score to at least `health`. It recovers as heartbeats are sent on
-    /// time.
+    /// Raises the local health score to at least `health`; a higher score means a slower host and
+    /// longer timeouts. The score drops again as heartbeats are sent on time.
     pub(super) fn assume_slow(&mut self, health: u32) {
         self.health = self.health.max(health.min(HEALTH_WORST));
     }
 
-    /// Records the outcome of a probe.
+    /// Records whether `node` answered a probe.
     ///
-    /// One silent member may itself be at fault, but several in a row suggest that this host is
-    /// isolated or not receiving. So each further failure lengthens the suspicion timeout, and each
-    /// response shortens it. These are Lifeguard's failed probes, counted only if one member cannot
-    /// explain them. The probe rate is unaffected, so a truly isolated host finds out in bounded
-    /// time.
+    /// One silent member has probably failed, but several in a row suggest that this host is
+    /// isolated. So each further silent member lengthens the suspicion timeout, and each response
+    /// shortens it. This is Lifeguard's penalty for failed probes. The probe rate is unaffected, so
+    /// a truly isolated host finds out in bounded time.
     pub(super) fn record_probe(&mut self, node: NodeId, answered: bool) {
         if answered {
             self.missed.clear();
@@ -191,7 +192,7 @@ impl Timers {
         1 + (self.health + self.probe_penalty).min(HEALTH_WORST)
     }
 
-    /// Returns the local health multiplier for all other timeouts.
+    /// Returns the local health multiplier, which scales all timeouts except the suspicion timeout.
     pub(super) fn multiplier(&self) -> u32 {
         1 + self.health
     }

@@ -33,14 +33,15 @@ impl Liveness {
         let why = is_change.then(|| self.transition_reason(seat, claim.state, restarted, cause));
         let was_watched = claim.state == State::Suspect && self.monitors(node);
         self.table.put(seat, claim);
-        // A down report for a member that was not alive here is accepted unverified. It is not
-        // gossiped, because others would count it as independent confirmation.
+        // If this node never saw the member alive, it accepts a report that the member is down
+        // without checking. It must not gossip that report, because others would count it as
+        // independent confirmation.
         if claim.state.is_active() || (claim.state == State::Down && from.is_active()) {
             self.broadcasts.is_urgent |= known.is_some() || claim.state != State::Alive;
             self.broadcasts.queue(seat, &mut self.table);
         }
         if from == State::Suspect {
-            // The previous suspicion has ended, even if a new one follows.
+            // Cancel the timers of the previous suspicion, even if this update starts a new one.
             let steps = [
                 ProbeStep::PingSuspect,
                 ProbeStep::DeclareDown,
@@ -63,7 +64,7 @@ impl Liveness {
         true
     }
 
-    /// Changes the state of a member whose generation is unknown.
+    /// Changes the state of a member that this node has never heard of running.
     pub(super) fn set_unseen_state(&mut self, seat: RingIndex, state: State, why: StateReason) {
         let (life, from) = (Generation::unknown(self.table.id(seat)), self.table.state(seat));
         self.table.put(seat, MemberUpdate { generation: life, incarnation: 0, state });
@@ -86,16 +87,16 @@ impl Liveness {
         self.broadcast(self.generation.node);
     }
 
-    /// Advances past `reported` if a peer knows a later generation of this node than the current
-    /// one. That means that the disk and boot number were rolled back, and peers would ignore this
-    /// node.
+    /// Moves this node to a generation after `reported`, if a peer knows a later one than this node
+    /// is using. That happens when this node's disk was rolled back, and peers would otherwise
+    /// ignore its messages as outdated.
     pub(super) fn advance_past(&mut self, reported: &Generation) {
         if *reported > self.generation && reported.is_credible(self.wall_ms) {
             self.adopt_generation(reported.successor());
         }
     }
 
-    /// Moves to the next generation because the current one was declared down.
+    /// Rejoins under the next generation, because peers have declared the current one down.
     pub(super) fn renew(&mut self) {
         self.adopt_generation(self.generation.successor());
     }
@@ -163,7 +164,8 @@ impl Liveness {
         if !to.is_active() || matches!(from, State::Down | State::Left) {
             self.reconnect.record_churn(self.now);
         }
-        // Most members are only ever seen for the first time, and need no extra state.
+        // Skip this for a member's first appearance. Most members never change state again, so no
+        // extra state is allocated for them.
         if (from, to) != (State::Unknown, State::Alive) {
             self.monitor.forget(node);
             self.timers.cancel_all(node, &[ProbeStep::ProbeMonitored]);

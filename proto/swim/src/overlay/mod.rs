@@ -46,27 +46,28 @@ pub const CIRCLE_MAX: usize = 384;
 /// Maximum number of rings, including the ring of IDs.
 const RINGS_MAX: usize = 8;
 
-/// Every third ring places the members of a circle next to each other, so that node metadata can
-/// travel over active-view connections.
+/// Interval between the rings that place the members of a circle (a group with a common ID prefix)
+/// next to each other. These rings let a circle exchange node metadata over existing connections.
 const CIRCLE_RING_EVERY: usize = 3;
 
 /// Maximum number of nearby members added to the active view.
 const NEAR_MAX: usize = 4;
 
-/// A member counts as nearby if the median round-trip time of the active view is at least this
-/// factor and (below) this margin longer than its own. The margin keeps all members of one site
-/// equal.
+/// A member counts as nearby if the median round-trip time of the active view is at least this many
+/// times its own, and also at least [`NEAR_MARGIN`] longer. The margin prevents distinctions
+/// between members at the same site.
 const NEAR_FACTOR: u32 = 3;
 const NEAR_MARGIN: Duration = Duration::from_millis(5);
 
 /// A member's state according to the failure detector, reduced to what the overlay needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// It responds.
+    /// The member responds.
     Alive,
-    /// It is unseen or suspect, and stays in the active view until that is resolved.
+    /// The member has not been seen yet or is suspect. It stays in the active view until its state
+    /// is known.
     Uncertain,
-    /// It is down or has left.
+    /// The member is down or has left.
     Away,
 }
 
@@ -75,7 +76,7 @@ pub enum Presence {
 pub struct ActiveView {
     /// Whether the cluster is too large for a full mesh.
     pub is_partial: bool,
-    /// The members of the view, sorted. None is known to be away.
+    /// The members of the view, sorted. Members that are down or have left are excluded.
     pub members: Vec<NodeId>,
     /// The subset of `members` that is alive, sorted.
     pub alive: Vec<NodeId>,
@@ -89,8 +90,9 @@ impl ActiveView {
         self.members.binary_search(node).is_ok()
     }
 
-    /// Returns up to `count` members to gossip to: the ring successor and random others. The ring
-    /// ensures that an update reaches every member, and the random ones that it takes log N steps.
+    /// Returns up to `count` members to gossip to: the ring successor, plus random members of the
+    /// view. The successor ensures that an update reaches every member. The random ones make it
+    /// spread in log N steps.
     pub fn gossip_targets(&self, count: usize, rng: &mut impl Rng) -> Vec<NodeId> {
         let next = self.next.filter(|next| self.contains(next) || self.alive.is_empty());
         let random = self.alive.sample(rng, count).copied().filter(|node| Some(*node) != next);
@@ -112,7 +114,7 @@ pub struct Overlay {
     monitored: [Option<RingIndex>; 2],
     /// Members that could not be dialed. The next members on their rings replace them.
     unreached: BTreeSet<NodeId>,
-    /// Measured round-trip times. Bounded by the roster.
+    /// The measured round-trip time to each member that this node has been connected to.
     rtts: BTreeMap<NodeId, Duration>,
     view: ActiveView,
     /// The ring indexes of the active view, sorted.
@@ -126,7 +128,7 @@ enum PendingRefresh {
     Nothing,
     /// Rebuild the view from the known neighbours.
     List,
-    /// Search all members for the neighbours first.
+    /// Search all members for the ring neighbours, then rebuild the view.
     Search,
 }
 
@@ -163,7 +165,7 @@ impl Overlay {
         self.refresh();
     }
 
-    /// Updates the presence of the member at `seat`, which must not be this node.
+    /// Updates the presence of the member at this ring index, which must not be the local node's.
     pub fn set_presence(&mut self, seat: RingIndex, presence: Presence) {
         let before = std::mem::replace(&mut self.presences[seat], presence);
         for (index, side) in SIDES.into_iter().enumerate() {
@@ -181,8 +183,8 @@ impl Overlay {
         } else if before == Presence::Away {
             self.consider_neighbour(seat);
         }
-        // A member that appeared since the last rebuild may be a neighbour without being in the
-        // view yet.
+        // Check both the neighbours and the view, because a member that appeared since the last
+        // rebuild can be a neighbour without being in the view yet.
         let is_neighbour = self.neighbours.iter().any(|pair| pair.contains(&Some(seat)));
         if is_neighbour || self.view_indexes.binary_search(&seat).is_ok() {
             let due = if presence == Presence::Away {
@@ -268,7 +270,8 @@ impl Overlay {
     /// Makes a member the neighbour on each ring on which it is closer than the current one.
     fn consider_neighbour(&mut self, seat: RingIndex) {
         self.pending = self.pending.max(PendingRefresh::List);
-        // Neighbours on the ring of IDs stay, even if they can only be reached through others.
+        // A member that could not be dialed is considered only for the first ring, the ring of IDs.
+        // It must stay a neighbour there, because that ring decides who monitors it.
         let is_unreached = self.unreached.contains(&self.ring.ids()[seat]);
         let rings = if is_unreached { self.neighbours.len().min(1) } else { self.neighbours.len() };
         for ring in 0..rings {
@@ -294,7 +297,8 @@ impl Overlay {
         (id & of_circle) | (hash & !of_circle)
     }
 
-    /// Returns the nearby members to add to the view, in addition to `kept`.
+    /// Returns the members with a short round-trip time to add to the view, excluding those already
+    /// selected.
     fn nearby_members(&self, kept: &BTreeSet<RingIndex>) -> Vec<RingIndex> {
         let rtt = |seat: &RingIndex| self.rtt(&self.ring.ids()[*seat]);
         let mut usual: Vec<Duration> = kept.iter().filter_map(rtt).collect();
@@ -314,7 +318,8 @@ impl Overlay {
     }
 }
 
-/// Returns how many leading ID bits the members of one circle share, in a cluster of this size.
+/// Returns the length of the ID prefix that divides a cluster of this size into circles: groups of
+/// about [`CIRCLE_MAX`] members or fewer that exchange node metadata.
 pub fn circle_bits(members: usize) -> u32 {
     members.div_ceil(CIRCLE_MAX).next_power_of_two().ilog2()
 }

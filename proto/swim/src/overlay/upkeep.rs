@@ -8,8 +8,8 @@ use peerage_types::id::NodeId;
 
 use super::ActiveView;
 
-/// Idle time after which a connection outside the active view is closed. It is longer than any
-/// caller waits on a silent stream.
+/// Idle time after which a connection outside the active view is closed. It exceeds every stream
+/// timeout, so a connection is not closed while a request is waiting on it.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long a node waits for the other side to dial before dialing itself. It is scaled by the
@@ -38,18 +38,19 @@ pub struct OpenConnection {
 pub struct Upkeep {
     /// The members to dial now.
     pub dial: Vec<NodeId>,
-    /// The members that are expected to dial. This node dials them if they have not done so after
-    /// [`DIALLED_WITHIN`].
+    /// The members that are expected to dial this node. This node dials them if they have not done
+    /// so after [`DIALLED_WITHIN`].
     pub expect: Vec<NodeId>,
     /// The members to disconnect from.
     pub close: Vec<NodeId>,
 }
 
 impl ActiveView {
-    /// Returns what node `me` must do, given its open connections.
+    /// Returns the connections that node `me` must open and close to match this view, given its
+    /// open connections.
     ///
-    /// Only the node that dialed closes a connection. If the other end has it in its own active
-    /// view, that end dials again and the connection then stays open.
+    /// Only the node that dialed a connection closes it. If the other node still needs it, that
+    /// node dials again, and the connection then stays open.
     pub fn upkeep(&self, me: NodeId, held: &[OpenConnection]) -> Upkeep {
         let connected: BTreeSet<NodeId> = held.iter().map(|held| held.node).collect();
         let missing = self.members.iter().filter(|node| !connected.contains(node));

@@ -1,8 +1,8 @@
 //! Golden files: samples of the wire format as the first version encoded it.
 //!
-//! A sample must not change while a node of that version may still be a member. A field added later
-//! is omitted when it has its default value, so that existing samples stay the same, and gets a
-//! sample of its own.
+//! A sample must not change while nodes of that version are still supported. A field added later is
+//! omitted when it has its default value, so that existing samples stay the same, and gets a sample
+//! of its own.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};

@@ -7,7 +7,7 @@ use super::{NoticeKind, SharedNotice};
 use crate::log_throttle::RepeatSchedule;
 use crate::time::Now;
 
-/// The description of a condition: a message, a hint and a grade.
+/// The description of a problem: a message, a hint on what to do, and a severity grade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoticeText {
     message: String,
@@ -22,7 +22,7 @@ impl NoticeText {
         Self { message: message.into(), hint: hint.into(), grade: 0 }
     }
 
-    /// Sets the grade. A notice is reported again when its grade changes.
+    /// Sets the severity grade. An active notice is reported again when its grade changes.
     #[must_use]
     pub fn grade(self, grade: u8) -> Self {
         Self { grade, ..self }
@@ -34,11 +34,11 @@ impl NoticeText {
 pub struct Notice {
     /// The description of the problem.
     pub message: String,
-    /// What to do about it.
+    /// Advice for the operator on how to fix the problem.
     pub hint: String,
-    /// When it began, in milliseconds since the Unix epoch.
+    /// When the problem began, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// How many times it has occurred since then.
+    /// How many times the problem has occurred since it began.
     pub times: u64,
     /// The message as last reported.
     reported: String,
@@ -54,21 +54,21 @@ pub enum NoticeReport {
     Begins {
         /// The description of the problem.
         message: String,
-        /// What to do about it.
+        /// Advice for the operator on how to fix the problem.
         hint: String,
     },
     /// The problem keeps recurring. Only log it.
     Again {
         /// The description of the problem.
         message: String,
-        /// How many times it has occurred.
+        /// How many times the problem has occurred.
         times: u64,
         /// How long the notice has been active.
         lasted: Duration,
     },
     /// The notice has ended. Log it and emit an event.
     Ends {
-        /// How many times it occurred.
+        /// How many times the problem occurred.
         times: u64,
         /// How long the notice was active.
         lasted: Duration,
@@ -142,7 +142,8 @@ impl ActiveNotices {
         Some(NoticeReport::Again { message, times, lasted: now.mono.saturating_sub(notice.begun) })
     }
 
-    /// Silently removes notices whose subject no longer exists. Returns the kinds that were active.
+    /// Removes the notices of these kinds without reporting their end, for when they no longer
+    /// apply. Returns the kinds that were active.
     pub fn forget(&mut self, kinds: &[NoticeKind]) -> Vec<NoticeKind> {
         kinds.iter().filter(|kind| self.0.remove(kind).is_some()).copied().collect()
     }
@@ -152,8 +153,9 @@ impl ActiveNotices {
         self.0.iter().map(|(kind, notice)| (*kind, notice))
     }
 
-    /// Returns the notices to share with other nodes. Each has its last reported message, so that a
-    /// changing number does not cause new traffic.
+    /// Returns the notices to share with other nodes. Each carries its last reported message and
+    /// not its current one, so that a number that keeps changing in the message causes no network
+    /// traffic.
     pub fn to_shared(&self) -> Vec<SharedNotice> {
         self.active().map(|(kind, notice)| SharedNotice::new(kind, &notice.reported)).collect()
     }

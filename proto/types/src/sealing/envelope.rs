@@ -18,7 +18,8 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Encrypts `text` for `nodes`, bound to the location `place`.
+    /// Encrypts `text` so that only `nodes` can decrypt it, and only for the same document and
+    /// field.
     pub fn seal(
         place: SecretLocation,
         text: &str,

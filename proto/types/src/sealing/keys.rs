@@ -42,8 +42,8 @@ impl FromStr for SealingId {
     }
 }
 
-/// A node's private key for unwrapping epoch keys. It is derived one-way from the seed of the
-/// node's identity key, and is never used for signing.
+/// A node's private key for decrypting the cluster's shared encryption keys (epoch keys). It is
+/// derived one-way from the seed of the node's identity key, and is never used for signing.
 pub struct SealingKey {
     private: <X25519HkdfSha256 as Kem>::PrivateKey,
     public: SealingId,
@@ -63,8 +63,8 @@ impl SealingKey {
         self.public
     }
 
-    /// Unwraps an epoch key. Returns `None` if it belongs to another epoch or was wrapped for
-    /// another node.
+    /// Decrypts an epoch key (one generation of the cluster's encryption key) that was wrapped for
+    /// this node. Returns `None` if it belongs to another epoch or was wrapped for another node.
     #[doc(hidden)]
     pub fn unwrap(
         &self,
@@ -130,7 +130,7 @@ fn info(datacenter: DataCenterId, node: &NodeId, epoch: &EpochId) -> Vec<u8> {
 pub struct Keyring {
     own: SealingKey,
     opened: Mutex<BTreeMap<EpochId, EpochKey>>,
-    /// The wrapped keys that are known to unwrap successfully.
+    /// For each epoch, a wrapped key that this node has already decrypted successfully.
     verified: Mutex<BTreeMap<EpochId, String>>,
 }
 
@@ -145,8 +145,8 @@ impl Keyring {
         &self.own
     }
 
-    /// Returns whether a wrapped key can be unwrapped, according to `opens`. A positive result is
-    /// cached.
+    /// Returns whether this node can decrypt the wrapped key `wrap`. The callback attempts the
+    /// decryption, and is skipped if the same key succeeded before.
     #[doc(hidden)]
     pub fn is_valid_wrap(&self, epoch: &EpochId, wrap: &str, opens: impl FnOnce() -> bool) -> bool {
         let sound = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);

@@ -24,7 +24,8 @@ const NONCE_LEN: usize = 24;
 /// leak.
 const PADDING_BLOCK_LEN: usize = 32;
 
-/// Identifies a key epoch: a prefix of the SHA-256 of its key.
+/// Identifies an epoch, which is one generation of the cluster's encryption key. It is a prefix of
+/// the SHA-256 of that key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EpochId([u8; 16]);
 
@@ -64,7 +65,8 @@ impl SecretLocation<'_> {
     }
 }
 
-/// The key of an epoch. It is wiped from memory when it is dropped.
+/// The symmetric key that encrypts the cluster's secrets during one epoch (key generation). It is
+/// wiped from memory when it is dropped.
 #[derive(Clone)]
 pub struct EpochKey(pub(super) Zeroizing<[u8; 32]>);
 
@@ -86,7 +88,7 @@ impl EpochKey {
     /// Encrypts `value`, binding it to its location.
     pub fn seal(&self, place: SecretLocation, value: &Value, rng: &mut impl CryptoRng) -> Value {
         let mut text = Zeroizing::new(value.to_string().into_bytes());
-        // JSON ignores trailing spaces.
+        // Pad with spaces to hide the exact length; JSON parsers ignore trailing spaces.
         let length = text.len().next_multiple_of(PADDING_BLOCK_LEN);
         text.resize(length, b' ');
         let mut nonce = [0; NONCE_LEN];
@@ -120,12 +122,12 @@ impl fmt::Debug for EpochKey {
     }
 }
 
-/// Whether a value is sealed.
+/// Returns whether a JSON value has the form of a sealed (encrypted) value.
 pub fn is_sealed(value: &Value) -> bool {
     split_sealed(value).is_some()
 }
 
-/// Returns the epoch in which `value` was sealed, or `None` if it is not sealed.
+/// Returns the ID of the key that `value` was encrypted with, or `None` if it is not encrypted.
 pub fn epoch_of(value: &Value) -> Option<EpochId> {
     Some(split_sealed(value)?.0)
 }

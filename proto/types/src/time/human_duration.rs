@@ -17,7 +17,8 @@ const UNITS: [(u64, &str, &str); 5] = [
     (1, "s", "s"),
 ];
 
-/// Count of the largest unit from which the next smaller unit is omitted.
+/// Once a duration has at least this many of its largest unit, the next smaller unit is omitted:
+/// `9 min 59 s`, but `12 min`.
 const COARSE_FROM: u64 = 10;
 
 /// Displays a duration with limited precision: `40 ms`, `2.1 s`, `41 s`, `1 min 30 s`, `12 min`,

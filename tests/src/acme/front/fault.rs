@@ -16,18 +16,19 @@ pub enum AcmeFault {
     Overload(u64),
     /// Responds with 502 and an HTML page, like a load balancer.
     Html,
-    /// Closes the connection before the request reaches pebble.
+    /// Closes the connection before the request reaches the CA.
     DropRequest,
-    /// The connection closes after pebble has answered.
+    /// Closes the connection after the CA has processed the request, without forwarding the
+    /// response.
     DropReply,
-    /// Holds the request back from pebble for as long as the fault is active.
+    /// Delays the request on its way to the CA for as long as the fault is active.
     HoldRequest,
-    /// Holds pebble's response back for as long as the fault is active.
+    /// Delays the CA's response for as long as the fault is active.
     HoldReply,
 }
 
-/// Keeps a fault active until dropped. Held messages are lost unless they are
-/// [released](Trap::release).
+/// Keeps an injected fault active until dropped. Requests and responses that the fault has delayed
+/// are discarded, unless [`release`](Self::release) is called.
 #[derive(Debug)]
 #[must_use]
 pub struct FaultGuard(pub(super) Arc<FaultRule>);
@@ -39,7 +40,7 @@ impl FaultGuard {
         *eventually("a request triggers the fault", LATER, || self.0.victim.get().ok_or(&self.0))
     }
 
-    /// Ends the fault and forwards the held messages.
+    /// Ends the fault and forwards the requests and responses that it has delayed.
     pub fn release(self) {
         let _ = self.0.is_released.set(true);
     }
@@ -53,11 +54,12 @@ impl Drop for FaultGuard {
 
 #[derive(Debug)]
 pub(super) struct FaultRule {
-    /// Matches requests by resource and order names. `None` matches all requests.
+    /// Limits the fault to requests for this ACME resource and these domain names. `None` matches
+    /// all requests.
     pub(super) only: Option<(AcmeResource, String)>,
     pub(super) fault: AcmeFault,
     pub(super) victim: OnceLock<IpAddr>,
-    /// Set when the fault ends: true if held messages are to be forwarded.
+    /// Set when the fault ends: `true` to forward the delayed messages, `false` to discard them.
     is_released: OnceLock<bool>,
 }
 

@@ -13,12 +13,13 @@ use crate::acme::tls::{IssuedCert, serial_in_hex};
 
 const JSON: &str = "application/json";
 
-/// The features that the proxy adds to pebble.
+/// The ACME features that the proxy emulates on top of pebble, the test CA.
 #[derive(Debug, Clone, Copy)]
 pub struct CaFeatures {
-    /// Whether it serves renewal information and supports `replaces` (RFC 9773).
+    /// Whether the proxy serves ACME renewal information (ARI) and supports the `replaces` field
+    /// (RFC 9773).
     pub has_ari: bool,
-    /// Whether a new order for the names of an open order returns that order.
+    /// Whether a new order for the same domain names as a pending order returns the existing order.
     pub reuses_orders: bool,
     /// The `Retry-After` of renewal information, in seconds.
     pub window_retry_seconds: u64,
@@ -34,12 +35,13 @@ impl Default for CaFeatures {
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub(super) features: CaFeatures,
-    /// The renewal window for certificates issued before it, in milliseconds since the Unix epoch.
+    /// The renewal window to suggest for certificates that were issued before it starts, in
+    /// milliseconds since the Unix epoch.
     pub(super) window: Option<Range<u64>>,
     orders: Vec<Order>,
-    /// The index of the order that each known URL belongs to.
+    /// Maps each URL that belongs to an order to that order's index in `orders`.
     urls: BTreeMap<String, usize>,
-    /// Keyed by serial number.
+    /// The issued certificates, keyed by serial number.
     certificates: BTreeMap<String, IssuedCert>,
 }
 
@@ -52,7 +54,7 @@ struct Order {
 }
 
 impl Ledger {
-    /// Returns the names of the order that a URL belongs to.
+    /// Returns the domain names, comma-separated, of the order that a URL belongs to.
     pub(super) fn names_at(&self, url: &str) -> Option<String> {
         Some(self.orders[*self.urls.get(url)?].request.names.clone())
     }
@@ -99,7 +101,8 @@ impl Ledger {
     fn renewal_info(&self, url: &str) -> Option<Message> {
         let IssuedCert { from_ms, until_ms, .. } = self.certificate(url)?;
         let at = |percent| from_ms + (until_ms - from_ms) * percent / 100;
-        // A certificate's start time has a resolution of one second.
+        // Allow one second of margin when checking that the certificate predates the window,
+        // because its start time is rounded down to whole seconds.
         let chosen = self.window.clone().filter(|window| from_ms + 1000 <= window.start);
         let Range { start, end } = chosen.unwrap_or(at(66)..at(68));
         let body = json!({"suggestedWindow": {"start": rfc3339(start), "end": rfc3339(end)}});
@@ -107,7 +110,8 @@ impl Ledger {
         Some(Message::reply(200, JSON, &body.to_string()).with_header("retry-after", &again))
     }
 
-    /// Returns the certificate whose identifier (RFC 9773, section 4.1) ends `text`.
+    /// Returns the certificate whose ARI identifier (RFC 9773, section 4.1) is at the end of
+    /// `text`.
     fn certificate(&self, text: &str) -> Option<&IssuedCert> {
         self.certificates.get(&serial_in_hex(&decode_base64url(&text.rsplit('.').next()?.into())))
     }
@@ -173,8 +177,8 @@ pub(super) fn problem(status: u16, kind: &str, detail: &str) -> Message {
     Message::reply(status, "application/problem+json", &body.to_string())
 }
 
-/// Returns the profiles. They are only validated and echoed: pebble issues the same certificate for
-/// each.
+/// Returns the certificate profiles that the proxy advertises. A requested profile is only
+/// validated and echoed: pebble issues the same certificate for each.
 fn profiles() -> Value {
     json!({"classic": "The usual one", "shortlived": "For a few days"})
 }

@@ -61,7 +61,7 @@ pub struct LoggedRequest {
     pub at_ms: u64,
     /// The JWS payload, or null if there is none.
     pub payload: Value,
-    /// The names of the order that it belongs to, sorted and joined by commas.
+    /// The domain names of the order that the request belongs to, sorted and joined by commas.
     pub names: String,
     /// The HTTP status of the response, even if the response was dropped; 0 if there was none.
     pub status: u16,
@@ -98,8 +98,7 @@ impl LoggedRequest {
         }
     }
 
-    /// Returns the public key in the CSR of a finalize request, encoded like
-    /// [`IssuedCert::key`](crate::acme::IssuedCert::key).
+    /// Returns the public key in the CSR of a finalize request, as its SubjectPublicKeyInfo in hex.
     pub fn key(&self) -> String {
         let der = decode_base64url(&self.payload["csr"]);
         let (_, csr) = X509CertificationRequest::from_der(&der).expect("it holds a CSR");

@@ -1,6 +1,7 @@
-//! A TLS proxy in front of pebble that logs each request and injects faults.
+//! A TLS proxy in front of the test CA (pebble) that logs each request and injects faults.
 //!
-//! It forwards the `Host` header, so pebble's URLs and the signed URLs name the proxy.
+//! The proxy forwards the `Host` header unchanged, so the URLs that pebble generates, and that
+//! clients sign, point to the proxy.
 
 mod fault;
 mod ledger;
@@ -30,7 +31,7 @@ use ledger::{Ledger, problem};
 /// Number of recent requests printed when a test fails.
 const SHOWN_MAX: usize = 30;
 
-/// The proxy, on port 443 of pebble's host.
+/// A logging and fault-injecting proxy in front of the test CA, on port 443 of the CA's host.
 #[derive(Debug)]
 pub struct Front {
     listener: Arc<TcpListener>,
@@ -38,7 +39,7 @@ pub struct Front {
 }
 
 impl Front {
-    /// The error detail of [`AcmeFault::RateLimit`].
+    /// The error detail that the proxy sends for [`AcmeFault::RateLimit`].
     pub const RATE_LIMITED: &str = "too many new orders, see https://pebble.test/unpause?id=7";
 
     pub(super) fn start(pebble: &Pebble, features: CaFeatures) -> Self {
@@ -61,7 +62,8 @@ impl Front {
         front
     }
 
-    /// Injects a fault into the next request of this call that has these [names](Logged::names).
+    /// Injects a fault into the next request to the ACME resource `call` whose order is for the
+    /// domains `names` (sorted and comma-separated).
     pub fn fail_once(&self, call: AcmeResource, names: &str, fault: AcmeFault) -> FaultGuard {
         self.add_rule(FaultRule::new(Some((call, names.to_owned())), fault))
     }
@@ -76,8 +78,8 @@ impl Front {
         FaultGuard(rule)
     }
 
-    /// Suggests this renewal window, in milliseconds since the Unix epoch, for all certificates
-    /// issued before it.
+    /// Makes the proxy suggest this renewal window (RFC 9773) for all certificates issued before
+    /// the window starts. The times are in milliseconds since the Unix epoch.
     pub fn suggest_window(&self, window: Range<u64>) {
         self.proxy.state().ledger.window = Some(window);
     }
@@ -87,17 +89,19 @@ impl Front {
         self.proxy.state().log.clone()
     }
 
-    /// Returns the requests of one call.
+    /// Returns the logged requests to one kind of ACME resource.
     pub fn all(&self, call: AcmeResource) -> Vec<LoggedRequest> {
         self.proxy.state().log.iter().filter(|request| request.call == call).cloned().collect()
     }
 
-    /// Returns the requests of one call for these [names](Logged::names).
+    /// Returns the logged requests to one kind of ACME resource whose order is for the domains
+    /// `names` (sorted and comma-separated).
     pub fn requests(&self, call: AcmeResource, names: &str) -> Vec<LoggedRequest> {
         self.all(call).into_iter().filter(|request| request.names == names).collect()
     }
 
-    /// Returns how many requests of one call for these names pebble accepted.
+    /// Returns how many requests to one kind of ACME resource, for the domains `names`, the CA
+    /// accepted.
     pub fn accepted(&self, call: AcmeResource, names: &str) -> usize {
         self.requests(call, names).iter().filter(|request| request.is_accepted).count()
     }
@@ -105,7 +109,7 @@ impl Front {
 
 impl Drop for Front {
     fn drop(&mut self) {
-        // This ends the accept thread.
+        // Shutting down the listener makes `accept` fail, which ends the proxy's accept thread.
         let _ = shutdown(&self.listener, Shutdown::Both);
         if thread::panicking() {
             eprintln!("--- the last requests to the CA:");
@@ -180,8 +184,9 @@ impl State {
         (self.log.len() - 1, rule)
     }
 
-    /// Returns the response to a request. Pebble is called under the lock, so that the second of
-    /// two equal orders sees the first.
+    /// Returns the response to a request, either emulated or from pebble. Pebble is called while
+    /// the state is locked, so that of two identical concurrent orders the second can reuse the
+    /// first.
     fn reply(
         &mut self,
         number: usize,

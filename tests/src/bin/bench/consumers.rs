@@ -1,5 +1,6 @@
-//! Measures how soon a write reaches the generated files on all hosts, and the idle cost of the
-//! settings consumers.
+//! Benchmarks the settings consumers, which turn settings into files, hooks and notifications on
+//! each host. Measures how soon a write reaches the generated files on all hosts, and the
+//! consumers' idle cost.
 
 use std::fs;
 use std::path::PathBuf;
@@ -82,7 +83,9 @@ pub(crate) fn measure_consumers(nodes: usize, runs: usize, cell: &mut impl FnMut
     });
 }
 
-/// Enables one consumer of each remaining kind. Returns the server that they send to.
+/// Enables the settings consumers that the write benchmark does not use: hosts files, time, trust
+/// store, storage, metrics and notifications. Returns the mock server that receives the metrics and
+/// notifications.
 fn enable_other_consumers(agent: &Agent) -> RecordingServer {
     let server = RecordingServer::start(Protocol::Http);
     let (port, url) = (server.port, format!("http://127.0.0.1:{}", server.port));

@@ -11,7 +11,7 @@ use peerage_tests::{Agent, Fleet};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-/// Number of isolated writes.
+/// Number of writes per measurement. They are spaced apart, so that each is committed on its own.
 const WRITES: u32 = 20;
 
 /// Interval between writes, longer than the maximum group-commit delay.
@@ -56,7 +56,8 @@ fn count_syncs(agent: &Agent) -> Option<u32> {
     kill_process(pid, Signal::INT).ok()?;
     tracer.wait().ok()?;
     let text = fs::read_to_string(&trace).ok()?;
-    // strace prints a call that another thread interrupts on two lines; count only the first.
+    // strace splits a system call over two lines if another thread interrupts it. Skip the
+    // "resumed" line, so that the call counts once.
     let begun = text.lines().filter(|line| line.contains("sync(") && !line.contains("resumed"));
     u32::try_from(begun.count()).ok()
 }

@@ -8,7 +8,8 @@ use peerage_tests::stats::quantile;
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-/// Time before a fleet counts as idle. An agent returns freed memory to the OS every 20 s.
+/// Time to wait before measuring an idle cluster. It exceeds the 20 s interval at which an agent
+/// returns freed memory to the OS.
 const SETTLE: Duration = Duration::from_secs(25);
 
 /// Duration of one measurement.
@@ -41,7 +42,8 @@ impl ResourceCounters {
     }
 }
 
-/// Samples the counters before and after a period without activity.
+/// Measures the CPU, memory, network and disk use of idle agents, by sampling their counters before
+/// and after a period without activity.
 pub(crate) fn measure_idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let (mut cpu, mut rss, mut disk, mut traffic) = (vec![], vec![], vec![], vec![]);
@@ -62,7 +64,8 @@ pub(crate) fn measure_idle(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&st
             }
         }
     }
-    // CPU time is counted in kernel ticks, which is coarse for one agent, so use the mean of all.
+    // Use the mean over all agents, because the kernel counts CPU time in ticks that are too coarse
+    // for one idle agent.
     let mean = cpu.iter().sum::<f64>() / cpu.len() as f64;
     cell("idle, per agent: CPU (mean)", format!("{mean:.2} %"));
     cell("idle, per agent: memory (RSS)", megabytes(quantile(&rss, 0.5)));

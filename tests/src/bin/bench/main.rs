@@ -24,7 +24,7 @@ use peerage_tests::stats::quantile;
 use peerage_tests::table::Table;
 use peerage_tests::{Agent, Fleet, binary};
 
-/// The groups of rows, in the order in which they are measured.
+/// The benchmark groups that `--rows` can select, in the order in which they are run.
 const ROWS: [&str; 19] = [
     "join",
     "cold",
@@ -47,10 +47,11 @@ const ROWS: [&str; 19] = [
     "held",
 ];
 
-/// Groups that use at most two agents, whatever the cluster size.
+/// The benchmark groups that do not depend on the cluster size, because they use at most two
+/// agents.
 const SIZE_INDEPENDENT_ROWS: [&str; 3] = ["users", "pages", "held"];
 
-/// Timeout for reaching a measured state.
+/// Maximum time to wait for the agents to reach the state that a benchmark is timing.
 const STATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Measure the resource use and latency of peerage.
@@ -59,7 +60,7 @@ struct BenchArgs {
     /// Cluster sizes to measure, at least two nodes each
     #[arg(long, value_delimiter = ',', default_value = "3,10,32", value_parser = at_least(2))]
     nodes: Vec<usize>,
-    /// Groups of rows to measure
+    /// The benchmark groups to run
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of runs for each measurement
@@ -99,7 +100,7 @@ fn main() {
     );
 }
 
-/// Measures all selected rows at one cluster size.
+/// Runs all selected benchmarks at one cluster size.
 fn measure(nodes: usize, plan: &BenchArgs, table: &mut Table) {
     let wants = |row: &str| plan.rows.iter().any(|wanted| wanted == row);
     let mut cell = cell_writer(nodes, table);
@@ -135,7 +136,7 @@ fn measure(nodes: usize, plan: &BenchArgs, table: &mut Table) {
     if wants("shown") {
         web_ui::measure_web_ui(&fleet, &mut cell);
     }
-    // The other rows need agents that have not written anything else yet.
+    // Stop this cluster: the remaining benchmarks need fresh agents without earlier writes.
     drop(fleet);
     if wants("slow") {
         writes::compare_with_slow_member(&Fleet::create(nodes), plan.runs, &mut cell);
@@ -157,7 +158,8 @@ fn measure(nodes: usize, plan: &BenchArgs, table: &mut Table) {
     }
 }
 
-/// Returns a callback that stores a result for this cluster size and prints it as progress.
+/// Returns a callback that stores a benchmark result in the table's column for this cluster size,
+/// and prints it as progress.
 fn cell_writer(nodes: usize, table: &mut Table) -> impl FnMut(&str, String) {
     move |row, figure| {
         eprintln!("N = {nodes}: {row}: {figure}");
@@ -165,8 +167,8 @@ fn cell_writer(nodes: usize, table: &mut Table) -> impl FnMut(&str, String) {
     }
 }
 
-/// Returns the time from `started` until every agent has satisfied the predicate. An agent is no
-/// longer polled once it has.
+/// Returns the time from `started` until every agent has satisfied the predicate. An agent that has
+/// satisfied it is not polled again.
 fn time_until_all(
     agents: &[&Agent],
     started: Instant,

@@ -9,11 +9,12 @@ use serde_json::json;
 
 use crate::{median_ms, time_until_all};
 
-/// Pairs of kills per run. Detection time depends on when the next heartbeat is due.
+/// Number of times per run that two nodes are killed in turn. Several samples are needed, because
+/// detection time depends on when the next heartbeat is due.
 const KILLS_PER_RUN: usize = 5;
 
-/// Forms a fleet of `nodes` in every run: all but one join at once, then the last one joins.
-/// Returns the last fleet.
+/// Measures how long joining takes. Each run forms a new cluster, in which all nodes but one join
+/// at once and then the last one joins. Returns the cluster of the last run.
 pub(crate) fn measure_join(
     nodes: usize,
     runs: usize,
@@ -41,7 +42,7 @@ pub(crate) fn measure_join(
     kept.expect("there was a run")
 }
 
-/// Kills and restarts all agents in every run.
+/// Measures how long a cluster takes to re-form after all its agents are killed and restarted.
 pub(crate) fn measure_cold_start(
     fleet: &mut Fleet,
     runs: usize,
@@ -57,7 +58,8 @@ pub(crate) fn measure_cold_start(
     cell("cold start of all, until all see all", median_ms(&measured));
 }
 
-/// Kills one node of an idle fleet, then another while the first one's return is being gossiped.
+/// Measures how long it takes to detect a killed node: first in an idle cluster, then while the
+/// previous node's restart is still being gossiped.
 pub(crate) fn measure_failure_detection(
     fleet: &mut Fleet,
     runs: usize,

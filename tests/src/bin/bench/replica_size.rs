@@ -23,8 +23,8 @@ const LARGE_BYTES: usize = 1000;
 /// Number of documents with one short field.
 const TINY: usize = 146_000;
 
-/// Number of fields in the single wide document. No node may write this many, so they come from
-/// concurrent writers.
+/// Number of fields in the one very wide test document. A single node is not allowed to write this
+/// many, so the fields come from several concurrent writers.
 const FIELDS: usize = 20_000;
 const WRITERS: usize = 5;
 
@@ -36,14 +36,15 @@ const DATACENTER: DataCenterId = DataCenterId([1; 16]);
 /// A change in its on-disk encoding.
 type StoredChange = Arc<[u8]>;
 
-/// Measures large, tiny and wide documents.
+/// Measures a replica's memory use and load time with large documents, with many tiny documents,
+/// and with one document that has very many fields.
 pub(crate) fn measure_replica_size(cell: &mut impl FnMut(&str, String)) {
     let text = |n: usize| (format!("vm/{n}"), "text".to_owned(), json!("x".repeat(LARGE_BYTES)));
     let tiny = |n: usize| (format!("vm/{n}"), "node".to_owned(), json!(n));
     let large = build_changes(0, COMMIT, (0..LARGE).map(text));
     let tiny = build_changes(0, COMMIT, (0..TINY).map(tiny));
-    // Keep each measured replica alive, or the next would reuse its memory and show too little
-    // growth.
+    // Keep each measured replica alive. Otherwise the next replica would reuse its freed memory and
+    // appear smaller than it is.
     let _measured =
         [("10,000 documents of 1 kB", large), ("146,000 documents of one number", tiny)].map(
             |(what, changes)| {
@@ -71,8 +72,9 @@ pub(crate) fn measure_replica_size(cell: &mut impl FnMut(&str, String)) {
     cell("one document of 20,000 fields: merged", format_seconds(started.elapsed()));
 }
 
-/// Returns the changes with which one writer sets `fields`, `together` per commit. They are built
-/// on another thread, so that the measured replica cannot reuse the freed memory.
+/// Returns the encoded changes with which one writer sets `fields`, in commits of
+/// `edits_per_commit` edits. The changes are built on another thread, so that the replica measured
+/// later cannot reuse the memory freed here.
 fn build_changes(
     writer: usize,
     together: usize,

@@ -13,8 +13,8 @@ use super::{STATE_TIMEOUT, time_until_all};
 /// Duration of each attack.
 const ATTACK_DURATION: Duration = Duration::from_secs(60);
 
-/// Measures under each attack, `runs` times over a minute, how long a new node takes to join and
-/// how long a killed member takes to be back.
+/// Runs each kind of attack for a minute. During it, measures `runs` times how long a new node
+/// takes to join and how long a killed member takes to reconnect.
 pub(crate) fn measure_under_attack(
     fleet: &mut Fleet,
     runs: usize,

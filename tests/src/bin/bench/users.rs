@@ -20,7 +20,7 @@ const UNREAD_RESPONSES: usize = 60;
 const DOCUMENTS: usize = 22;
 const DOCUMENT_BYTES: usize = 900_000;
 
-/// Measures both kinds of load on an otherwise empty cluster.
+/// Measures the effect of idle connections and of unread responses on a single-node cluster.
 pub(crate) fn measure_local_users(runs: usize, cell: &mut impl FnMut(&str, String)) {
     let Some(other) = User::nth(USERS) else {
         return eprintln!("  not measured: only root can be other users of the host");
@@ -81,7 +81,8 @@ fn measure_unread_responses(
             thread::sleep(Duration::from_millis(1));
         }
         most = most.max(rss_bytes(agent.pid()));
-        // A run may reuse memory allocated in an earlier run, so the growth can be negative.
+        // Clamp the growth at zero, because a run can reuse memory that was allocated in an earlier
+        // run.
         grown.push((most - before).max(0.0));
         slowest.push(worst);
     }

@@ -13,7 +13,7 @@ use peerage_tests::{Agent, Fleet};
 
 use super::median_and_p99_ms;
 
-/// Time to let an agent settle before its memory is read.
+/// Time to wait after an agent has started before its memory use is read.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Number of timed requests.
@@ -26,7 +26,7 @@ const ADDRESSES: usize = 10;
 /// Number of users who sign in repeatedly, each from a separate address.
 const USERS: u8 = 4;
 
-/// Runs all measurements of this module on otherwise empty clusters.
+/// Runs the web server benchmarks, each on a fresh cluster.
 pub(crate) fn measure_web_server(runs: usize, cell: &mut impl FnMut(&str, String)) {
     measure_listener_memory(runs, cell);
     measure_forwarding(cell);
@@ -60,7 +60,8 @@ fn measure_forwarding(cell: &mut impl FnMut(&str, String)) {
         assert_eq!(answer.status, 200, "{answer:?}");
         asked.elapsed()
     };
-    // Alternate, so that background load affects both equally.
+    // Alternate between direct and forwarded requests, so that background load affects both
+    // equally.
     let both: Vec<_> = (0..REQUESTS)
         .map(|_| (ask(&mut here, "status"), ask(&mut there, "nodes/pve-2/status")))
         .collect();
@@ -75,7 +76,8 @@ fn measure_event_streams(runs: usize, cell: &mut impl FnMut(&str, String)) {
         let agent = Agent::start("pve-1");
         agent.create("north");
         let token = auditor_auth_header(&agent);
-        // Open one stream first, so that shared allocations are not counted.
+        // Open one stream before measuring, so that allocations shared by all streams are not
+        // counted.
         let first = connect_https(&agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
         let _first = open_stream(first, "/api/v1/events", &token, "id: ").expect("it follows");
         let before = rss_bytes(agent.pid());

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::web_server::auditor_auth_header;
 use super::{median_and_p99_ms, median_ms};
 
-/// Time to let the fleet settle before measuring.
+/// Time to wait for the cluster's startup activity to end before measuring.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Number of requests for the start page.
@@ -32,13 +32,13 @@ const CHANGES: usize = 5;
 /// Number of page loads in a real browser.
 const VISITS: usize = 5;
 
-/// Runs all measurements of this module on `fleet`.
+/// Runs the web UI benchmarks against the first agent of `fleet`.
 pub(crate) fn measure_web_ui(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     let agent = &fleet[0];
     agent.set("storages/nas1", json!({"server": "192.0.2.9"}));
     let token = auditor_auth_header(agent);
     let mut stream = connect_https(agent, Ipv4Addr::LOCALHOST).expect("it is taken in");
-    // The agents share the CPU and have only just connected.
+    // Wait for startup activity to end. The agents share the CPU, so it would distort the timings.
     thread::sleep(SETTLE_TIME);
     let times: Vec<Duration> = (0..REQUESTS)
         .map(|_| {
@@ -72,7 +72,8 @@ fn fetch_uncompressed(mut stream: HttpsStream, path: &str, token: &str) -> Strin
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{token}\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("it is taken");
     let mut answer = Vec::new();
-    // The agent may close without a TLS close_notify.
+    // A read error is ignored, because the agent can close the connection without a TLS
+    // `close_notify`.
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
 }
@@ -134,7 +135,7 @@ fn measure_live_updates(agent: &Agent, token: &str, cell: &mut impl FnMut(&str, 
     cell("a change, until 500 open pages show it", median_ms(&times));
 }
 
-/// Discards the data received so far.
+/// Reads and discards the data that has arrived on a stream so far, without blocking.
 fn drain(page: &mut HttpsStream) {
     page.sock.set_nonblocking(true).expect("a socket can be so");
     let mut piece = [0; 4096];
@@ -142,7 +143,8 @@ fn drain(page: &mut HttpsStream) {
     page.sock.set_nonblocking(false).expect("a socket can be so");
 }
 
-/// Measures the time from a sign-in link to the page, and to the first paint, in a real browser.
+/// Measures, in a real browser, the time from creating a sign-in link until the page is shown, and
+/// the time to first paint.
 fn measure_browser(agent: &Agent, cell: &mut impl FnMut(&str, String)) {
     if !peerage_tests::skip::is_installed("chromedriver") {
         return eprintln!("  not measured: chromedriver is not installed");
@@ -154,7 +156,7 @@ fn measure_browser(agent: &Agent, cell: &mut impl FnMut(&str, String)) {
         browser.sign_in(agent);
         links.push(begun.elapsed());
         browser.open("/");
-        // The browser reports the paint timing with a short delay.
+        // Poll for the paint timing, because the browser reports it with a short delay.
         let script = "return performance.getEntriesByName('first-contentful-paint')[0]?.startTime";
         let paint =
             until("the page is painted", SOON, || browser.run_script(script), Value::is_number);

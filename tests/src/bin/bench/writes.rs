@@ -24,16 +24,18 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Timeout for one write to reach all nodes.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Duration of a sustained-write run.
+/// Duration of one run of the write throughput benchmark.
 const SUSTAINED_FOR: Duration = Duration::from_secs(3);
 
 /// Total number of writers across all agents. Large enough for group commit to take effect.
 const WRITERS: usize = 32;
 
-/// Number of consecutive runs on one version before switching to the other.
+/// Number of consecutive runs with one agent version before switching to the other, when comparing
+/// with an older version.
 const SERIES: usize = 3;
 
-/// A slow member alternates between being stopped for this long and running for `SLOW_RUNS`.
+/// To simulate a slow member, its process is alternately stopped for this long and resumed for
+/// `SLOW_RUNS`.
 const SLOW_STOPPED: Duration = Duration::from_millis(490);
 const SLOW_RUNS: Duration = Duration::from_millis(10);
 
@@ -92,8 +94,8 @@ pub(crate) fn measure_sustained(fleet: &Fleet, runs: usize, cell: &mut impl FnMu
     cell("sustained writes, all converged", format!("{:.0}/s", median_rate(fleet, runs)));
 }
 
-/// Compares the throughput of the other nodes while one node is healthy and while it is mostly
-/// stopped.
+/// Measures how a slow member affects the write throughput of the other nodes, relative to a
+/// healthy cluster.
 pub(crate) fn compare_with_slow_member(
     fleet: &Fleet,
     runs: usize,
@@ -119,8 +121,8 @@ pub(crate) fn compare_with_slow_member(
     cell("sustained writes beside a slow member, against none", format_median_range(&ratios, ""));
 }
 
-/// Compares the throughput of a cluster with that of as many single-node clusters. Those replicate
-/// nothing, so their rate is the upper bound.
+/// Compares the write throughput of a cluster with the total of the same number of single-node
+/// clusters. Single nodes replicate nothing, so their total is an upper bound.
 pub(crate) fn compare_with_unreplicated(
     nodes: usize,
     runs: usize,
@@ -165,7 +167,8 @@ pub(crate) fn compare_with_old_version(
     cell("sustained writes, against the older version", format_median_range(&ratios, ""));
 }
 
-/// Returns the median [`write_rate`] of the whole fleet over `runs` runs, each with new documents.
+/// Returns the median write throughput of the cluster, in writes per second, over `runs` runs. Each
+/// run writes new documents.
 fn median_rate(fleet: &Fleet, runs: usize) -> f64 {
     let agents: Vec<_> = fleet.iter().collect();
     let rates: Vec<_> = (0..runs).map(|run| write_rate(&agents, &format!("bench/{run}"))).collect();
@@ -179,8 +182,8 @@ fn write_rate(agents: &[&Agent], path: &str) -> f64 {
     let written = write_on_all(agents, path, started);
     let writing = started.elapsed();
     let mut took = writing;
-    // All digests must be equal at the same moment, so query the first agent again for each
-    // comparison.
+    // Repeat until all settings digests are equal in one pass. The first agent's digest is fetched
+    // for each comparison, because it can still change.
     while agents.iter().any(|agent| agent.digest() != agents[0].digest()) {
         took = time_until_all(agents, started, |agent| agent.digest() == agents[0].digest());
     }
@@ -214,7 +217,8 @@ pub(crate) fn measure_import(fleet: &Fleet, runs: usize, cell: &mut impl FnMut(&
     cell("the same, on all", format!("{:.0}/s", quantile(&everywhere, 0.5)));
 }
 
-/// Spreads the writers over the agents; returns how many writes were acknowledged in all.
+/// Runs concurrent writers spread over the agents, and returns the total number of acknowledged
+/// writes.
 fn write_on_all(agents: &[&Agent], path: &str, started: Instant) -> u64 {
     thread::scope(|scope| {
         let writer = |w: usize| {

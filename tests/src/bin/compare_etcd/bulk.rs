@@ -15,7 +15,8 @@ use crate::side::{
 const DOCUMENTS: usize = 10_000;
 const DOCUMENT_BYTES: usize = 1000;
 
-/// Documents per request: etcd's limit (`--max-txn-ops`).
+/// Number of documents per request. This is etcd's default limit for a transaction
+/// (`--max-txn-ops`).
 const BATCH_SIZE: usize = 128;
 
 /// Number of concurrent import connections, spread over the nodes.
@@ -27,7 +28,7 @@ fn documents(run: usize) -> Vec<(String, String)> {
     (0..DOCUMENTS).map(|i| (format!("bench/{i}"), text.clone())).collect()
 }
 
-/// Writes the documents in batches through all nodes except `away`, which is stopped.
+/// Writes the documents in batches, through all nodes except `stopped_node`.
 async fn import(side: &impl StoreUnderTest, away: Option<usize>, documents: Vec<(String, String)>) {
     let mut shares = vec![Vec::new(); IMPORTERS];
     for (number, document) in documents.into_iter().enumerate() {

@@ -1,4 +1,5 @@
-//! The HTTP client used for both systems: one request at a time over a persistent connection.
+//! The HTTP client with which the benchmark calls both peerage and etcd. It sends one request at a
+//! time over a persistent connection.
 
 use std::io;
 use std::path::Path;
@@ -57,7 +58,8 @@ impl Connection {
     }
 }
 
-/// A watch stream that yields the numbers written under a key.
+/// A watch on one key. The benchmark writes sequence numbers as values, and this stream yields
+/// them.
 pub(crate) struct WatchStream {
     /// Keeps the connection of the stream open.
     pub(crate) _connection: Connection,
@@ -65,12 +67,13 @@ pub(crate) struct WatchStream {
     pub(crate) body: Incoming,
     /// Bytes received but not yet parsed.
     pub(crate) pending: Vec<u8>,
-    /// Removes the next complete message from the buffer and returns the numbers in it.
+    /// The parser for this system's watch format. It removes the next complete message from the
+    /// buffer and returns the sequence numbers in it.
     pub(crate) parse: fn(&mut Vec<u8>) -> Option<Vec<u64>>,
 }
 
 impl WatchStream {
-    /// Returns the numbers in the next message, or `None` at the end of the stream.
+    /// Returns the sequence numbers in the next watch message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<Vec<u64>> {
         loop {
             if let Some(numbers) = (self.parse)(&mut self.pending) {

@@ -19,7 +19,7 @@ use crate::side::{Client, StoreUnderTest};
 /// An etcd cluster.
 pub(crate) struct Etcd {
     members: Vec<Member>,
-    /// Data and logs.
+    /// The directory for the members' data and logs.
     folder: TempDir,
 }
 
@@ -52,7 +52,7 @@ impl Etcd {
         etcd
     }
 
-    /// Checks that a member knows a leader.
+    /// Checks an etcd member's health endpoint, which succeeds once the member knows a leader.
     fn check_health(&self, node: usize) -> Result<(), String> {
         let endpoint = format!("http://127.0.0.1:{}/health", self.members[node].client_port);
         let output = Command::new("curl").args(["-s", &endpoint]).output();
@@ -196,7 +196,8 @@ impl Client for EtcdClient {
     }
 }
 
-/// Parses the next watch message into the numbers written.
+/// Removes the next watch message from the buffer, and returns the sequence numbers that it reports
+/// as written.
 fn parse_watch_message(pending: &mut Vec<u8>) -> Option<Vec<u64>> {
     let response: EtcdWatchResponse = take_message(pending)?;
     let pairs = response.events.into_iter().filter_map(|event| event.pair);
@@ -212,7 +213,8 @@ fn take_message<M: Message + Default>(pending: &mut Vec<u8>) -> Option<M> {
     Some(message)
 }
 
-/// Returns unused ports. etcd needs the ports of all members before it starts.
+/// Returns `count` unused TCP ports. They are chosen in advance, because each etcd member needs the
+/// ports of all members before it starts.
 fn free_ports(count: usize) -> Vec<u16> {
     let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
     let port = |listener: io::Result<TcpListener>| listener.and_then(|l| l.local_addr());

@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Timeout for one write to reach all nodes.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The key of all these writes.
+/// The key to which the latency benchmark writes.
 const KEY: &str = "bench/one";
 
 /// Returns `number` padded to 256 bytes.
@@ -30,7 +30,7 @@ fn value(number: u64) -> String {
     format!("{number:0256}")
 }
 
-/// Times writes on each node in turn.
+/// Measures the latency of single writes, sent to each node in turn.
 pub(crate) async fn measure_latency(side: &impl StoreUnderTest, figures: &mut BenchResults) {
     let (sender, mut seen) = mpsc::unbounded_channel();
     let mut watches = JoinSet::new();
@@ -43,7 +43,8 @@ pub(crate) async fn measure_latency(side: &impl StoreUnderTest, figures: &mut Be
             while let Some(numbers) = watch.next().await {
                 let now = Instant::now();
                 for number in numbers {
-                    // The receiver is dropped when the measurement ends.
+                    // A send error is ignored, because the receiver is dropped when the measurement
+                    // ends.
                     let _ = sender.send((number, now));
                 }
             }

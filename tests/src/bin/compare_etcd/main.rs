@@ -25,7 +25,7 @@ use tokio::task::LocalSet;
 use etcd::Etcd;
 use peerage::Peerage;
 
-/// The groups of rows, in the order in which they are measured.
+/// The benchmark groups that `--rows` can select, in the order in which they are run.
 const ROWS: [&str; 3] = ["one", "sustained", "many"];
 
 /// Benchmark peerage against etcd.
@@ -34,7 +34,7 @@ struct EtcdBenchArgs {
     /// Cluster sizes to measure, at least three nodes each
     #[arg(long, value_delimiter = ',', default_value = "3,10", value_parser = at_least(3))]
     nodes: Vec<usize>,
-    /// Groups of rows to measure
+    /// The benchmark groups to run
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of runs for each measurement
@@ -68,8 +68,9 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Measures all selected rows, each group on an empty cluster. The systems alternate after each
-/// run, because the speed of a shared machine varies from minute to minute.
+/// Runs the selected benchmarks for peerage and etcd at one cluster size, each group on a fresh
+/// cluster. The two systems alternate after each run, because the speed of a shared machine varies
+/// from minute to minute.
 async fn measure(nodes: usize, plan: &EtcdBenchArgs) -> [BenchResults; 2] {
     let [mut ours, mut theirs] =
         [OURS, "etcd"].map(|side| BenchResults::new(format!("{side} at {nodes}")));

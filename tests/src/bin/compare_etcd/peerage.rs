@@ -1,4 +1,4 @@
-//! The peerage side of the comparison, with the same agents as in the tests.
+//! The peerage side of the comparison with etcd. It runs the agents with the test harness.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::connection::{Connection, WatchStream};
 use crate::side::{Client, StoreUnderTest};
 
-/// The field that holds a value.
+/// The document field in which the benchmark stores the value of a key.
 const FIELD: &str = "text";
 
 /// A peerage cluster.
@@ -118,7 +118,8 @@ fn request(method: Method, path: &str, body: Vec<u8>) -> Request<Full<Bytes>> {
     request.body(Full::from(body)).expect("it is a request")
 }
 
-/// Parses the next watch event into the number written.
+/// Removes the next watch event from the buffer, and returns the sequence number that it reports as
+/// written.
 fn parse_watch_event(pending: &mut Vec<u8>) -> Option<Vec<u64>> {
     let event = take_event(pending)?;
     let number = event.data["set"][FIELD].as_str().and_then(|text| text.parse().ok());

@@ -1,4 +1,4 @@
-//! The interface that both compared systems implement.
+//! The traits through which the benchmark drives both peerage and etcd.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -7,10 +7,10 @@ use tokio::time::sleep;
 
 use crate::connection::WatchStream;
 
-/// Timeout for reaching a measured state.
+/// Maximum time to wait for the nodes to reach the state that a benchmark is timing.
 const STATE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Interval between polls. Polling competes with the nodes for CPU.
+/// Interval between polls. Polling more often would take CPU time away from the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A replicated store under test. Each node is a process with a disk, identified by index.
@@ -21,7 +21,7 @@ pub(crate) trait StoreUnderTest {
     /// Returns the number of nodes.
     fn nodes(&self) -> usize;
 
-    /// Connects with a node.
+    /// Opens a client connection to a node.
     async fn client(&self, node: usize) -> io::Result<Self::Client>;
 
     /// Returns a node that can be killed without stalling the others.
@@ -45,8 +45,8 @@ pub(crate) trait Client {
     /// Writes all key-value pairs atomically.
     async fn write_many(&mut self, documents: Vec<(String, String)>);
 
-    /// Like [`Client::write`], but waits for all nodes to acknowledge. Returns false if
-    /// unsupported.
+    /// Writes a value and waits until all nodes have acknowledged it. Returns `false` if the system
+    /// does not support that.
     async fn write_on_all(&mut self, key: &str, value: &str) -> bool;
 
     /// Returns a fingerprint that is equal on nodes with the same data.
@@ -61,7 +61,8 @@ pub(crate) async fn node_fingerprint(side: &impl StoreUnderTest, node: usize) ->
     side.client(node).await.ok()?.fingerprint().await.ok()
 }
 
-/// Returns the time from `started` until all nodes except `away` have converged.
+/// Waits until all nodes except `stopped_node` hold the same data, and returns the time since
+/// `started`.
 ///
 /// # Panics
 /// On timeout.
@@ -92,10 +93,10 @@ pub(crate) async fn until_converged_except(
     }
 }
 
-/// Returns the time from `started` until all nodes have converged.
+/// Waits until all nodes hold the same data, and returns the time since `started`.
 ///
 /// # Panics
-/// As [`until_converged_except`].
+/// On timeout.
 pub(crate) async fn until_converged(side: &impl StoreUnderTest, started: Instant) -> Duration {
     until_converged_except(side, None, started).await
 }

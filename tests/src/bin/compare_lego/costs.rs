@@ -1,4 +1,5 @@
-//! Measures what certificates cost three nodes: mesh traffic per renewal, and idle CPU and memory.
+//! Measures the cost of certificates in a cluster of three nodes: cluster traffic per renewal, and
+//! idle CPU and memory.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,7 +17,8 @@ const VALIDITY_SECONDS: u64 = 90 * 24 * 3600;
 /// Number of certificates added before waiting for them to be issued.
 const BATCH: usize = 50;
 
-/// Time allowed for the last acknowledgements of a renewal.
+/// Time to wait after a renewal, so that its remaining acknowledgements are included in the
+/// measured traffic.
 const DRAIN_TIME: Duration = Duration::from_secs(2);
 
 /// Measures the bytes that all nodes send for one renewal, minus the idle traffic.

@@ -1,5 +1,5 @@
-//! Benchmarks peerage against lego and certbot on the same pebble, and measures what certificates
-//! cost a cluster.
+//! Benchmarks peerage against the ACME clients lego and certbot, using the same test CA (pebble).
+//! Also measures what certificates cost a cluster.
 //!
 //! `cargo run --profile dist --features bench --bin compare_lego -- [--rows order,mesh,idle,outage]
 //! [--runs 9]`. Requires root and Debian's packages `pebble`, `lego` and `certbot`.
@@ -16,13 +16,13 @@ use clap::Parser;
 use peerage_tests::arguments::at_least;
 use peerage_tests::stats::format_median_range;
 
-/// The groups of rows.
+/// The benchmark groups that `--rows` can select.
 const ROWS: [&str; 4] = ["order", "mesh", "idle", "outage"];
 
 /// Benchmark peerage against lego and certbot.
 #[derive(Debug, Parser)]
 struct LegoBenchArgs {
-    /// Groups of rows to measure
+    /// The benchmark groups to run
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of orders and renewals to measure

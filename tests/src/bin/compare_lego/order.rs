@@ -14,14 +14,15 @@ use peerage_tests::require_programs;
 
 use crate::Row;
 
-/// Builds the command that orders a certificate, given the directory URL and the name.
+/// A function that builds the command to order a certificate, given the ACME directory URL and the
+/// domain name.
 type OrderCommandFn = fn(&AcmeSite, &str, &str) -> Command;
 
 const CLIENTS: [(&str, OrderCommandFn); 3] =
     [("peerage", peerage_command), ("lego", lego_command), ("certbot", certbot_command)];
 
-/// Times orders. The clients alternate, because the speed of a shared machine varies from minute to
-/// minute.
+/// Times certificate orders with peerage, lego and certbot. The three take turns, because the speed
+/// of a shared machine varies from minute to minute.
 pub(crate) fn measure_orders(runs: usize) -> Option<Vec<Row>> {
     require_programs(&["lego", "certbot"]);
     let site = AcmeSite::of(3)?;

@@ -1,8 +1,9 @@
-//! Computes how long a CA may be down before a certificate expires. Derived from the renewal logic,
-//! not measured.
+//! Computes how long a CA can be down without a certificate expiring. The result is derived from
+//! the renewal logic, not measured.
 //!
-//! The outage begins at the worst moment, just before renewal. It is survived if it ends before the
-//! last attempt within the certificate's validity.
+//! The outage is assumed to begin at the worst moment, just before the first renewal attempt. The
+//! certificate is renewed in time if the outage ends before the last retry that precedes its
+//! expiry.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +16,12 @@ const HOUR_MS: u64 = 3_600_000;
 const LIFETIMES: [(&str, u64); 4] =
     [("160 h", 160), ("45 d", 45 * 24), ("64 d", 64 * 24), ("90 d", 90 * 24)];
 
-/// The default of the setting `retry`.
+/// The default of the certificate setting `retry`, the initial delay between renewal attempts, in
+/// seconds.
 const RETRY_SECONDS: u64 = 60;
 
-/// Number of simulated certificates. The renewal time depends on the serial number.
+/// Number of simulated certificates. Many are needed, because the renewal time is jittered by the
+/// serial number.
 const SERIALS: u32 = 1000;
 
 pub(crate) fn survivable_outage_rows() -> Vec<Row> {

@@ -1,4 +1,4 @@
-//! Measures how soon all agents detect that one has left or failed.
+//! Measures how soon all agents detect that another agent has left or failed.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,11 +9,12 @@ use peerage_tests::fleet::wait_for_quiet;
 use crate::side::{MembershipUnderTest, others, until_member_count, victims, wait_all_live};
 use peerage_tests::comparison::{BenchResults, Unit};
 
-/// Duration of a link cut. In a large cluster an isolated Serf agent keeps lengthening its timeouts
-/// and needs minutes to declare the last member failed, so the benchmark does not wait for that.
+/// Time for which a host's network link stays cut. The benchmark does not wait until the isolated
+/// agent has declared all others failed, because in a large cluster Serf needs minutes for that.
 const LINK_CUT_DURATION: Duration = Duration::from_secs(30);
 
-/// Measures a graceful leave, of a different agent in each run.
+/// Measures how soon the other agents notice a graceful leave. A different agent leaves in each
+/// run.
 pub(crate) fn measure_leave(
     side: &mut impl MembershipUnderTest,
     runs: usize,
@@ -33,7 +34,8 @@ pub(crate) fn measure_leave(
     figures.add("a graceful leave, until all others know", Unit::Seconds, measured);
 }
 
-/// Measures detection of a killed agent in an idle cluster, a different one in each run.
+/// Measures how soon the other agents in an idle cluster notice a killed agent. A different agent
+/// is killed in each run.
 pub(crate) fn measure_kill(
     side: &mut impl MembershipUnderTest,
     runs: usize,
@@ -53,7 +55,8 @@ pub(crate) fn measure_kill(
     figures.add("kill -9 at rest, until all survivors say down", Unit::Seconds, measured);
 }
 
-/// Measures detection of a cut link and recovery after it, on a different host in each run.
+/// Cuts one host's network link, and measures how soon the others notice and how soon the cluster
+/// recovers once the link is restored. Each run uses a different host.
 pub(crate) fn measure_link_cut(
     side: &mut impl MembershipUnderTest,
     lab: &Lab,

@@ -5,7 +5,8 @@ use std::time::Instant;
 use crate::side::{MembershipUnderTest, until_member_count};
 use peerage_tests::comparison::{BenchResults, Unit};
 
-/// Forms the fleet. In every run the agent of the last host joins once more, as a new node.
+/// Forms the cluster and measures how long a join takes. In each run, the agent on the last host
+/// joins again as a new node.
 pub(crate) fn form_cluster(
     side: &mut impl MembershipUnderTest,
     runs: usize,
@@ -32,7 +33,7 @@ pub(crate) fn form_cluster(
     }
 }
 
-/// Kills and restarts all agents in every run.
+/// Measures how long the cluster takes to re-form after all its agents are killed and restarted.
 pub(crate) fn measure_cold_start(
     side: &mut impl MembershipUnderTest,
     runs: usize,

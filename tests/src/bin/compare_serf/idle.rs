@@ -10,13 +10,14 @@ use peerage_tests::process::{
 use crate::side::{MembershipUnderTest, wait_all_live};
 use peerage_tests::comparison::{BenchResults, Unit};
 
-/// Time before a fleet counts as idle.
+/// Time to wait for startup activity to end before measuring an idle cluster.
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// Duration of one run. Each agent exchanges node metadata once in this time.
+/// Duration of one measurement. It covers one of each agent's periodic exchanges of node metadata.
 const WINDOW: Duration = Duration::from_secs(30);
 
-/// Samples the kernel's counters before and after a period without activity.
+/// Measures the CPU, memory and network use of idle agents, by sampling the kernel's counters
+/// before and after a period without activity.
 pub(crate) fn measure_idle(
     side: &mut impl MembershipUnderTest,
     runs: usize,
@@ -33,7 +34,8 @@ pub(crate) fn measure_idle(
         let packets_before = read(network_packets);
         let started = Instant::now();
         thread::sleep(WINDOW);
-        // Sum over all agents, because kernel ticks are too coarse for a single one.
+        // Average over all agents, because the kernel counts CPU time in ticks that are too coarse
+        // for one idle agent.
         let per_agent = started.elapsed().as_secs_f64() * pids.len() as f64;
         cpu.push((read(cpu_seconds) - cpu_before) / per_agent * 100.0);
         traffic.push((read(network_bytes) - traffic_before) / per_agent);

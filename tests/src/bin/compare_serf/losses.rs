@@ -11,19 +11,21 @@ use rustix::process::Signal;
 use crate::side::{MembershipUnderTest, victims, wait_all_live};
 use peerage_tests::comparison::{BenchResults, Unit};
 
-/// Time for which a process is stopped.
+/// Time for which an agent is frozen with SIGSTOP.
 const FREEZE: Duration = Duration::from_secs(1);
 
-/// Number of processes to stop, one at a time.
+/// Number of agents to freeze, one at a time.
 const FREEZES: usize = 5;
 
-/// Time to wait for late down reports after a process resumes.
+/// Time to wait after a frozen agent resumes, in case another agent still declares it down.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
-/// Interval between reads of the down reports, since agents keep only a limited number.
+/// Interval at which the agents' failure reports are collected. It must be short, because each
+/// agent keeps only a limited number of them.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
-/// Counts false downs while agents are briefly stopped, one at a time.
+/// Counts how often a live agent is wrongly declared down while agents are briefly frozen, one at a
+/// time.
 pub(crate) fn measure_freezes(side: &mut impl MembershipUnderTest, figures: &mut BenchResults) {
     wait_all_live(side);
     let before = side.down_count();
@@ -39,7 +41,8 @@ pub(crate) fn measure_freezes(side: &mut impl MembershipUnderTest, figures: &mut
     figures.add(&row, Unit::Count, vec![downs as f64]);
 }
 
-/// Counts false downs while `percent` of all packets are dropped.
+/// Counts how often a live agent is wrongly declared down while `percent` of all packets are
+/// dropped.
 pub(crate) fn measure_packet_loss(
     side: &mut impl MembershipUnderTest,
     lab: &mut Lab,

@@ -29,7 +29,7 @@ use peerage::Peerage;
 use serf::Serf;
 use side::MembershipUnderTest;
 
-/// The groups of rows, in the order in which they are measured.
+/// The benchmark groups that `--rows` can select, in the order in which they are run.
 const ROWS: [&str; 8] = ["join", "cold", "message", "idle", "goodbye", "kill", "cable", "loss"];
 
 /// Benchmark peerage against HashiCorp Serf.
@@ -38,7 +38,7 @@ struct SerfBenchArgs {
     /// Cluster sizes to measure, at least three nodes each
     #[arg(long, value_delimiter = ',', default_value = "10,32,64", value_parser = at_least(3))]
     nodes: Vec<usize>,
-    /// Groups of rows to measure
+    /// The benchmark groups to run
     #[arg(long, value_delimiter = ',', default_values = ROWS, value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of runs for each measurement
@@ -61,7 +61,8 @@ fn main() -> ExitCode {
     let mut comparison = Comparison::against("Serf");
     for &nodes in &plan.nodes {
         for which in ["peerage", "Serf"] {
-            // Each system gets fresh networks.
+            // Build new network namespaces for each system, so that the runs do not affect each
+            // other.
             let layout = Layout::of(nodes).families(Families::V4);
             let mut lab = match Lab::build(layout) {
                 Ok(lab) => lab,
@@ -86,7 +87,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Measures all selected rows for one system at one cluster size.
+/// Runs the selected benchmarks for one system at one cluster size.
 fn measure(
     side: &mut impl MembershipUnderTest,
     lab: &mut Lab,

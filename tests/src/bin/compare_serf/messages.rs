@@ -9,7 +9,7 @@ use peerage_tests::stats::quantile;
 use crate::side::{MembershipUnderTest, wait_all_live};
 use peerage_tests::comparison::{BenchResults, Unit};
 
-/// Number of messages, sent sequentially from rotating hosts.
+/// Number of messages to broadcast. They are sent one after another, from each host in turn.
 const MESSAGES: u64 = 100;
 
 /// Payload size, in bytes.
@@ -21,8 +21,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// After this time a message that has not reached all counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-/// A reader ends after this time without any message. A single lost message must not end it, or
-/// else all later messages would be lost as well.
+/// Time without any message after which a reader thread exits. It is longer than `LOST_AFTER`, so
+/// that one lost message does not stop the reader and make all later messages count as lost.
 const SILENT_AFTER: Duration = Duration::from_secs(3 * LOST_AFTER.as_secs());
 
 /// Measures the time from just before sending a message until the last agent has delivered it.
@@ -37,7 +37,8 @@ pub(crate) fn measure_broadcast(side: &mut impl MembershipUnderTest, figures: &m
             let sender = sender.clone();
             scope.spawn(move || {
                 while let Some(number) = inbox.next(SILENT_AFTER) {
-                    // The receiver is dropped when the measurement ends.
+                    // Stop after the last message, or when the measurement has ended and dropped
+                    // the receiver.
                     if sender.send((number, Instant::now())).is_err() || number + 1 == MESSAGES {
                         return;
                     }

@@ -1,5 +1,5 @@
-//! The peerage side of the comparison. A broadcast message is a settings write, received through a
-//! watch.
+//! The peerage side of the comparison with Serf. To broadcast a message, it writes a setting, which
+//! the other nodes receive through a settings watch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,18 @@ use serde_json::{Value, json};
 use crate::messages::MESSAGE_BYTES;
 use crate::side::{Inbox, MembershipUnderTest};
 
-/// Agents of peerage on the hosts of a lab.
+/// A peerage cluster with one agent on each test host.
 pub(crate) struct Peerage {
     networks: Vec<Arc<Namespace>>,
     agents: Vec<Agent>,
-    /// API connections by host; `None` after a failed request.
+    /// The open API connection to each host's agent, or `None` if it has to be opened again.
     connections: Vec<Option<Connection>>,
     /// Number of agents created so far, used for unique names.
     created: usize,
     /// The join token.
     token: String,
-    /// Member state changes, collected from the first query after the latest agent start.
+    /// The member state changes that the agents have reported. Collection begins with the first
+    /// `down_count` call and is reset when an agent starts.
     verdicts: Option<StateReports>,
 }
 

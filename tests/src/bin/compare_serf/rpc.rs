@@ -20,7 +20,7 @@ const VERSION: u32 = 1;
 /// Timeout for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection with an agent of Serf.
+/// An RPC connection to a Serf agent.
 pub(crate) struct Rpc {
     requests: TcpStream,
     responses: rmp_serde::Deserializer<ReadReader<BufReader<TcpStream>>>,
@@ -79,7 +79,7 @@ struct SerfEvent {
 }
 
 impl Rpc {
-    /// Connects with the agent that answers on a host.
+    /// Connects to the Serf agent on a host and performs the handshake.
     pub(crate) fn open(host: &Namespace) -> io::Result<Self> {
         let address = SocketAddr::from(ADDRESS);
         let requests = host.run_inside(|| TcpStream::connect(address))?;
@@ -91,7 +91,7 @@ impl Rpc {
         Ok(rpc)
     }
 
-    /// Joins the agent at this address.
+    /// Makes the agent join the cluster of the Serf agent at `address`.
     pub(crate) fn join(&mut self, address: &str) -> io::Result<()> {
         self.call("join", &Join { existing: [address], replay: false })?;
         self.read::<IgnoredAny>().map(drop)

@@ -30,10 +30,10 @@ const FAILED: &str = "EventMemberFailed: ";
 /// Prefix of an event name, followed by the message number.
 const EVENT: &str = "message-";
 
-/// Agents of Serf on the hosts of a lab.
+/// A Serf cluster with one agent on each test host.
 pub(crate) struct Serf {
     hosts: Vec<Host>,
-    /// Snapshots and logs.
+    /// The directory for the agents' snapshots and logs.
     folder: TempDir,
     created: usize,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Serf {
 struct Host {
     network: Arc<Namespace>,
     address: IpAddr,
-    /// The name of the agent and of its files.
+    /// The agent's node name, which is also used for its snapshot and log files.
     name: String,
     child: Option<Child>,
     rpc: Option<Rpc>,
@@ -71,7 +71,7 @@ impl Serf {
         }
     }
 
-    /// Starts the agent on `host`, which keeps trying to join one of `known`.
+    /// Starts the agent on `host`. It keeps trying to join the agent on one of `seed_hosts`.
     fn spawn(&mut self, host: usize, known: &[usize]) {
         let known = known.iter().map(|&other| format!("-retry-join={}", self.hosts[other].address));
         let known: Vec<_> = known.collect();

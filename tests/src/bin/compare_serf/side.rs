@@ -1,13 +1,13 @@
-//! The interface that both compared systems implement.
+//! The traits through which the benchmark drives both peerage and Serf.
 
 use std::time::{Duration, Instant};
 use std::{iter, thread};
 
-/// Timeout for reaching a measured state.
+/// Maximum time to wait for the agents to reach the state that a benchmark is timing.
 const STATE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Pause between polling rounds, per agent, so that polling takes the same share of the CPU at
-/// every cluster size.
+/// The pause between polling rounds is this duration times the number of agents, so that polling
+/// takes the same share of the CPU at every cluster size.
 const PAUSE_PER_AGENT: Duration = Duration::from_micros(500);
 
 /// A membership system under test, with one agent on each lab host. Hosts are identified by index.
@@ -18,8 +18,8 @@ pub(crate) trait MembershipUnderTest {
     /// Returns the number of hosts.
     fn hosts(&self) -> usize;
 
-    /// Replaces the agent on `host` with a new standalone one and waits until it responds. The
-    /// agent on host 0 is the join target.
+    /// Replaces the agent on `host` with a new standalone agent and waits until it responds. Other
+    /// agents later join the agent on host 0.
     fn start_fresh(&mut self, host: usize);
 
     /// Makes the agent on `host` join the one on host 0.
@@ -43,15 +43,16 @@ pub(crate) trait MembershipUnderTest {
     /// Returns the process ID of a host's agent.
     fn pid(&self, host: usize) -> u32;
 
-    /// Returns the number of members that an agent considers live, including itself: all but those
-    /// that are down, failed or left. Returns `None` if it does not respond yet.
+    /// Returns how many members the agent on `host` considers live, including itself. Members that
+    /// are down, have failed or have left do not count. Returns `None` if the agent does not
+    /// respond yet.
     fn live_members(&mut self, host: usize) -> Option<usize>;
 
     /// Returns the total number of times that any agent has declared another down.
     fn down_count(&mut self) -> usize;
 
-    /// Sends a message with this number and [`messages::MESSAGE_BYTES`](crate::messages) bytes
-    /// from a host to all.
+    /// Broadcasts a message from `host` to all hosts. It carries the sequence number `number` and a
+    /// payload of [`messages::MESSAGE_BYTES`](crate::messages) bytes.
     fn send(&mut self, host: usize, number: u64);
 
     /// Subscribes to the messages that arrive on a host.
@@ -60,12 +61,13 @@ pub(crate) trait MembershipUnderTest {
 
 /// Receives the messages that arrive on one host.
 pub(crate) trait Inbox: Send {
-    /// Returns the number of the next message. Returns `None` on timeout, which ends the stream.
+    /// Returns the sequence number of the next message. Returns `None` on timeout, which ends the
+    /// stream.
     fn next(&mut self, timeout: Duration) -> Option<u64>;
 }
 
-/// Returns the time from `started` until each of `hosts` has counted `members` live members. A host
-/// is no longer polled once it has.
+/// Waits until the agent on each of `hosts` counts `members` live members, and returns the time
+/// since `started`. An agent that has reached the count is not polled again.
 ///
 /// # Panics
 /// On timeout.
@@ -96,7 +98,8 @@ pub(crate) fn wait_all_live(side: &mut impl MembershipUnderTest) {
     until_member_count(side, 0..hosts, hosts, Instant::now());
 }
 
-/// Yields a different host for each run, never host 0.
+/// Yields the index of the host to disrupt in each run. The host varies between runs and is never
+/// host 0.
 pub(crate) fn victims(hosts: usize, runs: usize) -> impl Iterator<Item = usize> {
     let mut next = 0;
     iter::from_fn(move || {
@@ -106,7 +109,7 @@ pub(crate) fn victims(hosts: usize, runs: usize) -> impl Iterator<Item = usize> 
     .take(runs)
 }
 
-/// All hosts but one.
+/// Returns the indices of all hosts except `excluded`.
 pub(crate) fn others(hosts: usize, one: usize) -> impl Iterator<Item = usize> {
     (0..hosts).filter(move |host| *host != one)
 }

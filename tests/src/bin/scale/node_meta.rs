@@ -1,4 +1,5 @@
-//! Measures the agents' real node metadata exchange, over in-memory queues in simulated time.
+//! Benchmarks the gossip of node metadata. It runs the agent's real code over in-memory queues, in
+//! simulated time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,13 +17,15 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, watch};
 
-/// Time for the initial exchanges, after which every node knows at least its peer subset.
+/// Time to wait for the initial exchanges. After it, every node has the metadata of the subset of
+/// members that it gossips with.
 const SETTLE: Duration = Duration::from_secs(240);
 
 /// Duration of the idle measurement.
 const WINDOW: Duration = Duration::from_secs(300);
 
-/// Timeout for a metadata change to reach a whole peer subset.
+/// Maximum time to wait for a metadata change to reach all members that the changed node gossips
+/// with.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The in-memory network between the nodes, with traffic counters.
@@ -41,13 +44,13 @@ impl Net {
         self.longest.fetch_max(bytes.len() as u64, Ordering::Relaxed);
         let inboxes = self.inboxes.lock().expect("nobody panics with it");
         if let Some(inbox) = inboxes.get(&to) {
-            // A full queue loses messages, as the agent's does.
+            // Drop the message if the queue is full, as the real agent does.
             let _ = inbox.try_send(ReceivedMessage { from, bytes });
         }
     }
 }
 
-/// Measures one cluster of `size` nodes.
+/// Measures the cost and speed of node metadata gossip in a simulated cluster of `size` nodes.
 pub(crate) fn measure(size: usize, cell: &mut dyn FnMut(&str, String, Option<f64>)) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().start_paused(true).build().expect("a runtime can be made");

@@ -1,5 +1,5 @@
-//! Measures real agent processes. They share this machine's cores, so the cost per agent is an
-//! upper bound and simultaneous work is a worst case.
+//! Benchmarks clusters of real agent processes. All agents share this machine's cores, so the
+//! results are worse than they would be on separate hosts.
 
 use std::fs;
 use std::sync::Mutex;
@@ -14,23 +14,25 @@ use peerage_tests::wait::{SOON, eventually};
 use peerage_tests::{Agent, Fleet};
 use serde_json::json;
 
-/// Timeout for reaching a measured state.
+/// Maximum time to wait for the agents to reach the state that a benchmark is timing.
 const STATE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Maximum number of join attempts, since the seeds may be overloaded.
+/// Maximum number of join attempts per agent. Retries are needed because the nodes that accept
+/// joins can be overloaded.
 const JOIN_TRIES: usize = 10;
 
-/// Rate limit for polling, which takes CPU time from the work being measured.
+/// Maximum number of status polls per second. It is limited because polling takes CPU time away
+/// from the agents being measured.
 const POLLS_PER_SECOND: u64 = 400;
 
 /// Number of agents to kill.
 const KILLS: usize = 5;
 
-/// Time before a fleet counts as idle.
+/// Time to wait for startup activity to end before measuring an idle cluster.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// Measures fleets of these sizes. In each, `at_once` agents join at a time, and the fleet is idle
-/// for `window` while its cost is measured.
+/// Benchmarks a cluster of real agents at each of these sizes. `at_once` agents join at a time, and
+/// the idle cost is measured over `window`.
 pub(crate) fn measure(sizes: &[usize], at_once: usize, window: Duration) -> Table {
     let mut table = Table::new(sizes);
     for &size in sizes {
@@ -82,7 +84,8 @@ fn measure_join(size: usize, at_once: usize, cell: &mut impl FnMut(&str, String)
 
 /// Measures a restart of all agents after killing them.
 fn measure_cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
-    // Stop all agents first. Killing takes a moment, during which the others would react.
+    // Pause all agents before killing them. Killing them all takes a moment, during which the
+    // survivors would start to detect failures.
     fleet.iter().for_each(Agent::pause);
     fleet.iter_mut().for_each(Agent::kill);
     let before = count_log_lines(fleet, is_down_line);
@@ -99,7 +102,8 @@ fn measure_cold_start(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     cell("cold start: members called down meanwhile", down.to_string());
 }
 
-/// Measures the resource use and false downs of an idle fleet.
+/// Measures the resource use of an idle cluster, and counts how often a live member is wrongly
+/// declared down.
 fn measure_idle(fleet: &Fleet, window: Duration, cell: &mut impl FnMut(&str, String)) {
     thread::sleep(SETTLE);
     let cpu = || fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
@@ -131,7 +135,8 @@ fn measure_write(fleet: &Fleet, cell: &mut impl FnMut(&str, String)) {
     cell("one 256 B write, until all hold it", format_seconds(started.elapsed()));
 }
 
-/// Kills agents one by one, and starts each again when all others know.
+/// Kills agents one at a time. Measures how soon all others detect each failure, and how soon they
+/// see the agent again after a restart.
 fn measure_kills(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
     let (mut down, mut back) = (Vec::new(), Vec::new());
     for _ in 0..KILLS {
@@ -140,7 +145,8 @@ fn measure_kills(fleet: &mut Fleet, cell: &mut impl FnMut(&str, String)) {
         let (started, killed) = (Instant::now(), SystemTime::now());
         victim.kill();
         until_all(fleet, started, |agent| count_members(agent, "down") == 1);
-        // Polling all agents takes longer than detection does, so take the time from their logs.
+        // Take the detection times from the agents' logs, because polling all agents takes longer
+        // than the detection itself.
         let logged = fleet.iter().map(|agent| logged_down_after(agent, victim.name(), killed));
         down.push(logged.max().expect("another agent runs"));
         victim.spawn();
@@ -170,8 +176,8 @@ fn until_all_see_all(fleet: &Fleet, started: Instant) -> Duration {
     until_all(fleet, started, |agent| count_members(agent, "alive") == fleet.len() as u64)
 }
 
-/// Waits until every agent has satisfied the predicate; an agent is no longer polled once it has.
-/// Returns the time from `started` until half of them had.
+/// Waits until every agent has satisfied the predicate, and returns the time from `started` until
+/// half of them had. An agent that has satisfied it is not polled again.
 fn until_all(fleet: &Fleet, started: Instant, predicate: impl Fn(&Agent) -> bool) -> Duration {
     let mut waiting: Vec<&Agent> = fleet.iter().collect();
     let (size, mut half, begun) = (waiting.len(), None, Instant::now());

@@ -1,5 +1,6 @@
-//! Runs the real sans-IO cores of many nodes in one process, on a simulated network. Times and
-//! counts are exact; the process's CPU time is divided among the nodes.
+//! Runs the real protocol logic (the sans-IO core) of many nodes in one process, on a simulated
+//! network. Simulated times and message counts are exact. The CPU time per node is the process's
+//! CPU time divided by the number of nodes.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use peerage_tests::table::Table;
 
 use crate::node_meta;
 
-/// Packet loss rate. One row uses it as the rate of broken connections.
+/// The simulated packet loss rate. The benchmark of writes over breaking connections uses it as the
+/// rate of broken connections.
 const LOSS: f64 = 0.01;
 
 /// Timeout for reaching a state, in simulated time.
@@ -23,15 +25,17 @@ const SETTLE: Duration = Duration::from_secs(60);
 /// Duration of the idle measurement.
 const WINDOW: Duration = Duration::from_secs(20);
 
-/// Largest cluster for which the node metadata exchange is measured. Larger ones only add more peer
-/// subsets of the same size.
+/// Largest cluster size at which the gossip of node metadata is measured. Each node gossips with a
+/// subset of bounded size, so larger clusters would give the same result per node.
 const NODE_META_SIZE_MAX: usize = 1_000;
 
-/// Number of hosts, and of agents, that are killed one at a time.
+/// Maximum number of nodes that are killed, one at a time, in each of the two failure scenarios: a
+/// dead host and a dead agent process.
 const KILLED: usize = 15;
 const WRITES: u64 = 5;
 
-/// The measured sizes and costs by row, from which the growth is computed.
+/// For each table row, the measured pairs of cluster size and cost. They are used to compute how
+/// each cost grows with the cluster size.
 #[derive(Default)]
 struct Costs(Vec<(String, Vec<(f64, f64)>)>);
 
@@ -107,9 +111,10 @@ fn measure_liveness(size: usize, cell: &mut CellWriter<'_>) {
     cell("called down, though up", (crowd.false_downs().max(downs)).to_string(), None);
 }
 
-/// Kills hosts, which fall silent, and then agents, whose ports refuse packets. The victims are
-/// spread over the ring: neighbours would share one monitor and all die at the same point of its
-/// heartbeat interval.
+/// Measures failure detection: first for dead hosts, which stop responding, then for dead agent
+/// processes, whose ports refuse packets. The victims are spread around the heartbeat ring.
+/// Adjacent victims would be monitored by the same node and always die at the same point in its
+/// heartbeat interval, which would bias the result.
 fn measure_failures(crowd: &mut SwimSim, size: usize, cell: &mut CellWriter<'_>) {
     let (mut dead, mut dialling, each) = (0, 0, KILLED.min(size.div_ceil(4)));
     for (row, refuses) in [("a host dies", false), ("an agent is killed", true)] {

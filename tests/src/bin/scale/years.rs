@@ -1,4 +1,5 @@
-//! Measures the state that accumulates on each of twenty nodes over years.
+//! Simulates a cluster of twenty nodes over several years, and measures how much state accumulates
+//! on each node.
 
 use std::fmt::Write as _;
 

@@ -19,12 +19,14 @@ pub(super) struct PendingGcRound {
     awaited: BTreeSet<NodeId>,
     /// The members that have agreed, with their signatures.
     consents: Vec<(NodeId, GcAck)>,
-    /// Writers that members reported as still active.
+    /// Writers that a member has reported as still active, and that this round must therefore not
+    /// close.
     writing: BTreeSet<Writer>,
 }
 
 impl Process {
-    /// Proposes to collect everything possible, replacing any earlier proposal.
+    /// Starts a GC round that proposes to garbage-collect as much as possible. It replaces any
+    /// round that is still pending.
     pub fn propose_gc(&mut self, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.start_gc_round(BTreeSet::new(), now, &mut effects);
@@ -61,7 +63,8 @@ impl Process {
                 self.pipeline.apply_gc(&agreed);
                 return;
             }
-            // Simulated nodes never lie about their GC watermark.
+            // Ignore requests to confirm a GC watermark. They guard against lying peers, which the
+            // simulation does not have.
             GcRequest::Stand(_) => return,
         };
         self.pipeline.reply_after_commit(DeferredAction::Send {

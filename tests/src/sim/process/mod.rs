@@ -25,7 +25,7 @@ use self::session::SimSyncSession;
 use super::injected_bugs::InjectedBug;
 use super::network::Body;
 
-/// Maximum length of the admission chain sent to vouch for a node.
+/// Maximum number of admission records that a node attaches to a message to prove its membership.
 const ADMISSION_CHAIN_MAX: usize = 8;
 
 /// An output of a process, which the simulation carries out or checks.
@@ -40,17 +40,18 @@ pub enum Effect {
         /// The payload.
         body: Body,
     },
-    /// The write of this change was acknowledged to its caller.
+    /// The write with this change ID was acknowledged to its caller.
     Acknowledge(Dot),
-    /// A local reader saw these changes of this node.
+    /// A local read returned these changes, all of which this node wrote itself.
     Show(Vec<Dot>),
-    /// This process accepted a message from this node.
+    /// This process accepted a message from the node with this ID.
     Admit(NodeId),
     /// A sync session completed. After the first one, this node has joined.
     Joined,
     /// This node has resynced from a member's snapshot.
     Resynced,
-    /// Store the pending commit, then call [`Process::on_stored`] or [`Process::on_store_failed`].
+    /// Asks the simulation to store the pending commit, and then to call [`Process::on_stored`] or
+    /// [`Process::on_store_failed`].
     Store,
 }
 
@@ -59,22 +60,23 @@ pub enum Effect {
 enum DeferredAction {
     Acknowledge(Dot),
     Show(Vec<Dot>),
-    /// A part of a session was merged.
+    /// A batch of changes from this sync session was merged. The session ends if the commit fails.
     Merged {
         session: u64,
     },
-    /// All changes from a session are stored.
+    /// All changes from this sync session are stored, so the peer's version vector can be merged
+    /// into ours.
     Absorb {
         session: u64,
         seen: ProvenVector,
     },
-    /// The resync is stored.
+    /// The snapshot received in this sync session has replaced the state on disk.
     Resynced {
         session: u64,
     },
     /// A GC certificate is stored and can be broadcast.
     Agreed(GcCertificate),
-    /// The peer's GC certificates are stored, so the session can reopen.
+    /// The peer's GC certificates are stored, so the sync session can restart with a new summary.
     Reopen {
         session: u64,
     },
@@ -86,8 +88,8 @@ enum DeferredAction {
         to: NodeId,
         body: Body,
     },
-    /// An admission presented by an unknown node is stored. Its remaining admissions are processed
-    /// next, then its message.
+    /// An unknown sender attached admission records to prove its membership, and one of them is now
+    /// stored. The remaining records are processed next, and then the message itself.
     Authenticate {
         from: NodeId,
         vouched: Vec<SignedChange>,
@@ -103,7 +105,8 @@ pub struct Process {
     incarnation: u64,
     bug: Option<InjectedBug>,
     pipeline: WritePipeline<DeferredAction>,
-    /// Whether a sync session with a member has completed, which is the only way to become joined.
+    /// Whether this node has joined the cluster, that is, completed at least one sync session with
+    /// a member.
     joined: bool,
     /// The roster as of the last published commit.
     roster: Roster,
@@ -112,8 +115,8 @@ pub struct Process {
     gc_round: Option<PendingGcRound>,
     /// The changes published to local watchers.
     published: BTreeSet<Dot>,
-    /// Changes that a peer presented as membership proof. They are published even if their commits
-    /// are incomplete here.
+    /// Changes that a peer sent to prove its membership. They are published at once, even if other
+    /// changes of the same commit have not arrived.
     proofs: BTreeSet<Dot>,
 }
 
@@ -223,7 +226,9 @@ impl Process {
         Some(self.replica().document(path)?.history().last()?.0.dot)
     }
 
-    /// Simulates a read of these documents. Changes by other nodes may be visible immediately.
+    /// Simulates a local read of the documents at `paths`. Only this node's own changes are
+    /// reported, because changes from other nodes are allowed to be visible before they are stored
+    /// here.
     fn simulate_read(&mut self, paths: &[Path], effects: &mut Vec<Effect>) {
         let me = self.replica().node_id();
         let documents = paths.iter().filter_map(|path| self.replica().document(path));
@@ -238,7 +243,7 @@ impl Process {
         }
     }
 
-    /// Opens a session with a newcomer as soon as its admission is stored.
+    /// Opens a sync session with a newly admitted node as soon as its admission is stored.
     pub fn greet(&mut self, newcomer: NodeId, session: u64, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.pipeline.reply_after_commit(DeferredAction::Greet { newcomer, session });
@@ -272,8 +277,9 @@ impl Process {
         effects
     }
 
-    /// Handles a failed commit: reloads from disk under a new incarnation. Pending writes fail, and
-    /// sessions that lost changes end.
+    /// Handles a failed commit by switching to the replica reloaded from disk, with a new
+    /// incarnation (writer ID). Pending writes fail, and sync sessions whose changes were lost are
+    /// ended.
     pub fn on_store_failed(&mut self, stored: Replica, incarnation: u64) {
         for action in self.pipeline.failed() {
             match action {
@@ -343,7 +349,8 @@ impl Process {
     fn check_atomic_publish(&mut self, news: &[SignedChange]) {
         self.published.extend(news.iter().map(|change| change.dot));
         if self.bug.is_some() {
-            // Leave the effects of an injected bug to the invariant checks.
+            // Skip this assertion if a bug is injected, so that the invariant checks get to report
+            // the bug.
             return;
         }
         let replica = self.pipeline.replica();

@@ -26,8 +26,9 @@ impl Process {
         effects
     }
 
-    /// Merges the admissions that an unknown sender presents, one at a time and only if a member
-    /// wrote them. Then handles its message.
+    /// Checks the sender's membership, then handles its message. If the sender is unknown, the
+    /// admission records that it attached are merged first, one at a time and only if a trusted
+    /// node wrote them.
     pub(super) fn authenticate(
         &mut self,
         from: NodeId,
@@ -62,7 +63,8 @@ impl Process {
             Some(MembershipState::Removed(_))
                 if self.bug != Some(InjectedBug::AdmitsRemovedNodes) =>
             {
-                // Two nodes that removed each other must not refuse each other's refusals for ever.
+                // Do not answer a removal notice with another one. Two nodes that removed each
+                // other would otherwise exchange notices forever.
                 if !matches!(body, Body::Refusal(_)) {
                     self.refuse(from);
                 }
@@ -91,8 +93,9 @@ impl Process {
         }
     }
 
-    /// Returns whether `node` is trusted, as all current members are. Before joining, unknown nodes
-    /// are trusted too, since this node knows no members and dialled the seed itself.
+    /// Returns whether `node` is trusted. Current members always are. Until this node has joined,
+    /// unknown nodes are trusted too, because it has no roster yet and chose the node that it
+    /// connected to.
     fn trusts(&self, node: NodeId) -> bool {
         self.roster.member(&node).map_or(!self.joined, Member::is_current)
     }

@@ -18,12 +18,12 @@ use crate::sim::network::{Body, Part};
 /// Maximum number of changes in one part of a session.
 const CHANGES_PER_PART: usize = 4;
 
-/// The state of one session. It is kept after the session's end, so that a late part opens no new
-/// session.
+/// The state of one sync session. It is kept after the session ends, so that a delayed message is
+/// not mistaken for the start of a new session.
 #[derive(Debug)]
 pub(super) struct SimSyncSession {
     peer: NodeId,
-    /// The run number of the peer's process; `None` until it responds.
+    /// Identifies the peer's agent process across restarts. `None` until the peer responds.
     peer_run: Option<u64>,
     /// The sequence number of the next expected part.
     next: usize,
@@ -31,18 +31,19 @@ pub(super) struct SimSyncSession {
     sent: usize,
     /// The GC watermark that this side last announced.
     watermark: GcVersion,
-    /// Whether the peer's latest GC certificates have arrived. `reopens` is set until this side has
-    /// announced its resulting state.
+    /// Whether the peer's latest GC certificates have arrived. The next field is true from then
+    /// until this side has applied them and sent a new summary.
     has_certificates: bool,
     reopens: bool,
-    /// The peer's summary, if it arrived before this side reopened.
+    /// The peer's second summary, buffered if it arrives before this side has sent its own second
+    /// summary.
     peer_summary: Option<SyncSummary>,
     /// The snapshot being received during a resync.
     snapshot: Option<ReplicaSnapshot>,
     ended: bool,
 }
 
-/// Identifies the session and the position of a part.
+/// The header of a sync message, which identifies its session and its position in that session.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PartHeader {
     pub(super) from: NodeId,
@@ -229,7 +230,7 @@ impl Process {
         self.pipeline.request_resync(holdings, now, DeferredAction::Resynced { session });
     }
 
-    /// Ends a session whose changes were lost locally.
+    /// Marks a sync session as ended, so that its remaining messages are ignored.
     pub(super) fn end_session(&mut self, session: u64) {
         if let Some(stream) = self.sessions.get_mut(&session) {
             stream.ended = true;

@@ -6,16 +6,16 @@ use crate::sim::invariant::InvariantViolation;
 use crate::sim::network::{HostId, Network};
 use crate::sim::rng::SimRng;
 
-/// The remaining number of each rare event in a run.
+/// How many more times each kind of rare event is allowed to happen in a simulation run.
 #[derive(Debug, Clone)]
 pub(super) struct FaultBudget {
-    /// Disk rollbacks.
+    /// Remaining number of disk rollbacks.
     roll_backs: u64,
-    /// Host destructions.
+    /// Remaining number of hosts that can be destroyed.
     destructions: u64,
-    /// Member removals.
+    /// Remaining number of members that can be removed.
     pub(super) removals: u64,
-    /// Voluntary leaves.
+    /// Remaining number of members that can leave voluntarily.
     pub(super) leavings: u64,
 }
 

@@ -28,10 +28,11 @@ pub(super) fn check(world: &Simulation) -> Result<(), InvariantViolation> {
     Ok(())
 }
 
-/// Returns the largest group of running members that know each other. This excludes removed nodes,
-/// and nodes whose admission no other member learned of. That happens if the admission was lost
-/// with the only disk that held it, or was written by a node that had unknowingly been removed:
-/// other members accept none of the nodes that it admitted.
+/// Returns the largest group of running members that have each other in their rosters.
+///
+/// This excludes removed nodes. It also excludes a node whose admission never reached the other
+/// members, either because the only disk that held the admission was lost, or because the admitting
+/// node had itself been removed.
 fn largest_member_group(world: &Simulation) -> Vec<(HostId, &Process)> {
     let running = world.host_ids().filter_map(|id| Some((id, world.hosts[id.0].member()?)));
     let mut rest: Vec<(HostId, &Process)> = running.collect();
@@ -108,9 +109,9 @@ fn check_matches_reference(
     Ok(())
 }
 
-/// Checks that the settings stay within the quota while there is history to evict. Changes above a
-/// sequence gap are exempt: if they were evicted, they would be mistaken for new ones on
-/// redelivery.
+/// Checks that history is evicted whenever the settings exceed their quota. Changes that arrived
+/// out of order are exempt, because the version vector does not cover them yet, and after eviction
+/// a duplicate would be taken for a new change.
 fn check_history_evicted(id: HostId, process: &Process) -> Result<(), InvariantViolation> {
     let replica = process.replica();
     let (counted, found) = (replica.count(), replica.documents("").count());
@@ -128,9 +129,9 @@ fn check_history_evicted(id: HostId, process: &Process) -> Result<(), InvariantV
     })
 }
 
-/// Computes a lower and an upper bound on the live bytes by brute force. The lower bound counts
-/// changes with a visible value, minus values that could be omitted. The upper bound counts all
-/// changes that are not fully superseded.
+/// Returns a lower and an upper bound on the bytes of live changes in `replica`, computed by brute
+/// force. The lower bound counts the changes that have a visible value, less their superseded
+/// values. The upper bound counts all changes that are not fully superseded.
 pub(super) fn live_bytes_bounds(replica: &Replica) -> (usize, usize) {
     let (mut shows, mut stands) = (0, 0);
     for path in operators::PATHS {
@@ -150,8 +151,9 @@ pub(super) fn live_bytes_bounds(replica: &Replica) -> (usize, usize) {
     (shows, stands)
 }
 
-/// Checks that a node removed in this roster does not continue as a member if it can learn of the
-/// removal, and that the roster reflects every removal on disk.
+/// Checks two things about the removals that `process` knows of: its roster reflects every removal
+/// on its disk, and no removed node that could have learned of its removal from it still acts as a
+/// member.
 fn check_removals(
     world: &Simulation,
     id: HostId,

@@ -31,7 +31,7 @@ const NEWCOMERS: usize = 2;
 /// Maximum normal commit latency, in milliseconds. One commit in ten takes ten times as long.
 const STORE_MS_MAX: u64 = 8;
 
-/// Time for which a leaving agent keeps running, in milliseconds.
+/// Time for which an agent keeps running after it has left the cluster, in milliseconds.
 const LEAVING_MS: u64 = 100;
 
 /// Maximum number of all-pairs sync rounds for the members to converge after the faults end.
@@ -202,8 +202,8 @@ impl Simulation {
         self.host_ids().find(|id| self.hosts[id.0].node_id() == node)
     }
 
-    /// Returns the pairs of running nodes with different digests in which the first has the second
-    /// in its roster.
+    /// Returns the pairs `(a, b)` of running nodes that need to sync: `b` is in the roster of `a`,
+    /// and their digests differ.
     fn diverged_pairs(&self) -> Vec<(HostId, HostId)> {
         let mut pairs = Vec::new();
         for a in self.host_ids() {
@@ -312,8 +312,8 @@ impl Simulation {
         self.apply_effects(message.to, effects)
     }
 
-    /// Completes a commit. If the disk fails it, the agent reloads from disk and the pending writes
-    /// fail.
+    /// Writes a host's pending commit to its disk. If a disk failure was injected, the agent
+    /// instead reloads from disk and the pending writes fail.
     fn finish_commit(&mut self, id: HostId, run: u64) -> Result<(), InvariantViolation> {
         if self.run_of(id) != Some(run) {
             return Ok(());
@@ -385,9 +385,9 @@ impl Simulation {
     }
 }
 
-/// Picks random limits. A third of the runs keep almost no history, so that it is evicted
-/// constantly. Another third have so small a quota that history is evicted for live changes and
-/// writes are rejected.
+/// Picks random replica limits. A third of the runs use the defaults. Another third keep almost no
+/// history, which exercises eviction. The last third have a tiny storage quota, which forces
+/// history out and causes writes to be rejected.
 fn random_limits(rng: &mut SimRng) -> Limits {
     match rng.below(3) {
         0 => return Limits::default(),

@@ -26,8 +26,8 @@ const FIELDS: [&str; 3] = ["server", "size", "enabled"];
 const NAMES: [&str; 11] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "A", "B"];
 
 impl Simulation {
-    /// Writes on a node, as one commit. A write may be rejected for its content, but never because
-    /// other nodes are unreachable.
+    /// Writes `edits` as one commit on host `id`, and checks the result. A rejection is acceptable
+    /// only if the content or the quota causes it, since an isolated node must still accept writes.
     pub(super) fn write(
         &mut self,
         id: HostId,
@@ -60,7 +60,8 @@ impl Simulation {
                 self.apply_effects(id, effects)
             }
             Err(WriteError::NoDocument(_) | WriteError::NoField { .. }) => Ok(()),
-            // Tampering with a member record is rejected.
+            // An invalid edit of a member record is expected to be rejected, so this is not a
+            // violation.
             Err(WriteError::Unfit { path, .. }) if path.is_reserved() => Ok(()),
             Err(WriteError::Full(full)) => {
                 self.log.record(self.time_ms, format_args!("{id} is full: {full}"));
@@ -117,8 +118,8 @@ impl Simulation {
             (OperatorAction::Tamper, Some(MembershipState::Removed(_))) => {
                 tampering_edit(&mut self.rng, node)
             }
-            // Removed nodes are admitted too, whether or not the admitting node knows of the
-            // removal.
+            // Also try to admit nodes that were removed, whether or not the admitting node knows
+            // that, to test that they stay removed.
             (OperatorAction::Admit, None | Some(MembershipState::Removed(_)))
                 if self.hosts[other.0].state == HostState::Present =>
             {
@@ -140,8 +141,8 @@ impl Simulation {
     }
 }
 
-/// Checks that a write exceeds the quota only if live changes fill it. History is evicted
-/// automatically, and deletions and writes to the cluster's own records are always allowed.
+/// Checks that a quota rejection was justified: the edits add user data, and the live changes alone
+/// leave no space for it. History must not cause a rejection, because it can be evicted.
 fn check_quota_rejection(
     replica: &Replica,
     full: &QuotaExceeded,
@@ -156,14 +157,15 @@ fn check_quota_rejection(
     })
 }
 
-/// Checks that a write is immediately visible on its own node, whatever that node knew and whatever
-/// its clock says.
+/// Checks that a write is immediately visible on the node that made it, even if that node is out of
+/// date or its clock is wrong.
 fn check_read_your_write(
     replica: &Replica,
     change: &SignedChange,
 ) -> Result<(), InvariantViolation> {
     if change.path.is_reserved() {
-        // A terminal field is not overwritten by a later write.
+        // Skip the cluster's own records. They have write-once fields, such as `removed`, that a
+        // later write does not override.
         return Ok(());
     }
     let shown =
@@ -228,7 +230,8 @@ fn random_edit(rng: &mut SimRng, replica: &Replica) -> (Path, Edit) {
     (path, edit)
 }
 
-/// Returns a small value, or one large enough to be omitted once it is superseded.
+/// Returns a random field value. One in four is large enough that a replica strips it from its
+/// change once it is superseded.
 fn random_value(rng: &mut SimRng) -> Value {
     match rng.below(4) {
         3 => json!("3".repeat(80)),

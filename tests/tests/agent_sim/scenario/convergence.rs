@@ -35,8 +35,9 @@ impl AgentSimulation<'_> {
         let mut invites: Option<usize> = None;
         loop {
             self.step()?;
-            // The last remaining member may still have to start, and a removed one may not know of
-            // its removal yet. So keep requesting tokens until one comes from a member that stays.
+            // Pending joins need a token from a host that is still a member. A host that looks like
+            // a member might have been removed without knowing it yet, so request a new token
+            // whenever the issuer drops out.
             let members = self.members();
             if invites.is_none_or(|host| !members.contains(&host)) {
                 invites = members.first().copied();
@@ -85,7 +86,8 @@ impl AgentSimulation<'_> {
             if !self.states[host].is_running {
                 return Some(format!("h{host} does not run"));
             }
-            // A failed disk is probed with a write every few seconds.
+            // Wait until any disk failure notice has cleared. The agent retries a failed disk every
+            // few seconds, and that write would break the idle check.
             let node = self.hosts[host].node();
             let board = node.map(|node| node.notices().subscribe().borrow().clone());
             if board.is_some_and(|board| board.active().any(|(kind, _)| kind == NoticeKind::Disk)) {
@@ -154,7 +156,8 @@ impl AgentSimulation<'_> {
             *view = *seen;
         }
         if let Some(hostile) = self.hostile {
-            // Members may have discarded either of two equivocating changes.
+            // Ignore the compromised host's history entries. If it signed two changes with the same
+            // ID, members can differ in which one they kept.
             let mark = format!("-{}", self.hosts[hostile].id().short());
             let entries = views.iter_mut().flat_map(|(_, view)| &mut view.histories);
             entries.for_each(|(_, entries)| entries.retain(|entry| !entry.stamp.contains(&mark)));
@@ -212,8 +215,8 @@ impl AgentSimulation<'_> {
         Ok(())
     }
 
-    /// Returns whether data that `host` stored at `at_ms` may be lost: its disk was lost, or it
-    /// left or was removed before replicating.
+    /// Returns whether it is acceptable that data stored by `host` at `at_ms` is gone. That is so
+    /// if its disk was lost or rolled back, or if it is no longer a member.
     fn may_be_lost(&self, host: usize, at_ms: u64) -> bool {
         let id = self.hosts[host].id();
         let first = self.members().first().and_then(|host| self.membership(*host));
@@ -221,8 +224,8 @@ impl AgentSimulation<'_> {
         !belongs || self.ledger.may_have_lost(host, at_ms)
     }
 
-    /// Checks that the cluster stays idle. A GC round writes to disk every ten minutes, so if one
-    /// interferes, the check is repeated after it.
+    /// Checks that the cluster stays idle. Garbage collection legitimately writes to disk every ten
+    /// minutes, so the check is repeated once if a GC round ran during it.
     pub(super) fn check_quiescence(&mut self) -> Result<(), InvariantViolation> {
         let agreements = |world: &Self| {
             let members = world.members().into_iter().filter_map(|host| world.membership(host));

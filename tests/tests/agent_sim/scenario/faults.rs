@@ -13,19 +13,19 @@ use super::{AgentSimulation, LATENCY_CALM, LATENCY_WORST, SKEWS_MS, random_skew}
 use crate::host::SimCommand;
 use crate::injected_bugs::AgentSimBug;
 
-/// Range of the duration of a long partition, in milliseconds. Agents keep their state about a
-/// silent node for 15 minutes.
+/// Range of the duration of a long partition, in milliseconds. It extends beyond 15 minutes, which
+/// is when agents discard their state about an unreachable node.
 const LONG_PARTITION_MS: (u64, u64) = (150_000, 1_300_000);
 const LONG_PARTITION_WRITE_INTERVAL_MS: u64 = 40_000;
 
 /// The lifecycle state of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HostLifecycle {
-    /// Running, or about to be restarted.
+    /// The host exists, and its agent is running or about to be restarted.
     Present,
-    /// Has left the cluster.
+    /// The host has left the cluster.
     Left,
-    /// Permanently lost.
+    /// The host and its disk were destroyed.
     Destroyed,
 }
 
@@ -39,14 +39,15 @@ pub(super) struct Snapshot {
 /// The remaining budget for irreversible faults, and the scheduled recoveries.
 #[derive(Debug)]
 pub(super) struct SimFaultBudget {
-    /// Number of members that may still leave, be removed or be destroyed. Two always remain.
+    /// Number of members that are still allowed to leave, be removed or be destroyed. It is chosen
+    /// so that at least two members remain.
     members: u64,
     roll_backs: u64,
     /// Hosts with an injected disk failure.
     disks_failed: BTreeSet<usize>,
     /// Scheduled agent restarts, as (time, host).
     starts_ms: Vec<(u64, usize)>,
-    /// Scheduled releases of held packets, as (time, host).
+    /// When to deliver the packets that were held back for a frozen host, as (time, host).
     releases_ms: Vec<(u64, usize)>,
 }
 
@@ -61,7 +62,8 @@ impl SimFaultBudget {
         }
     }
 
-    /// Takes one member from the budget. Returns `false` if it is exhausted.
+    /// Uses up one of the allowed member losses (a leave, removal or destruction). Returns `false`
+    /// if none is left.
     pub(super) fn spend_member(&mut self) -> bool {
         let left = self.members.checked_sub(1);
         self.members = left.unwrap_or(0);
@@ -228,7 +230,7 @@ impl AgentSimulation<'_> {
         }
     }
 
-    /// Partitions the hosts for long enough that their in-memory state about each other may expire.
+    /// Partitions the hosts for long enough that their in-memory state about each other can expire.
     pub(super) fn run_long_partition(&mut self) -> Result<(), InvariantViolation> {
         self.partition(false);
         let end_ms = self.now_ms() + self.rng.between(LONG_PARTITION_MS.0, LONG_PARTITION_MS.1);

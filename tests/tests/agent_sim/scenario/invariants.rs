@@ -13,10 +13,12 @@ use peerage_tests::sim::invariant::{Invariant, InvariantViolation, ensure};
 use super::AgentSimulation;
 use crate::host::SimCommand;
 
-/// How long a member may stay connected to a removed node in order to notify it, in milliseconds.
+/// Maximum time for which a member is allowed to stay connected to a removed node, in milliseconds.
+/// The member needs the connection briefly to notify that node of its removal.
 const DISCONNECT_MAX_MS: u64 = 5_000;
 
-/// Past observations of a host.
+/// What earlier invariant checks have observed on one host, kept so that later checks can detect
+/// regressions.
 #[derive(Debug, Default)]
 pub(super) struct HostObservations {
     /// The nodes that the host has seen as removed.
@@ -77,13 +79,14 @@ impl AgentSimulation<'_> {
         })
     }
 
-    /// Checks that no command has been pending for longer than its slowest step may take.
+    /// Checks that no pending command has exceeded the time limit for its kind.
     fn check_command_timeouts(&self) -> Result<(), InvariantViolation> {
         for (number, pending) in &self.pending {
             let waited_ms = self.now_ms() - pending.asked_ms;
             let bound_ms = match pending.command {
                 SimCommand::Join { .. } => 180_000,
-                // A rename waits for any admission in progress, which involves other nodes.
+                // A rename gets a longer limit because it waits for any join in progress, which in
+                // turn waits for other nodes.
                 SimCommand::Rename { .. } => 60_000,
                 SimCommand::Leave | SimCommand::Stop | SimCommand::Remove { .. } => 20_000,
                 _ => 10_000,
@@ -123,8 +126,8 @@ impl AgentSimulation<'_> {
     }
 }
 
-/// Checks that member names are unique and that the earliest claimant has the name without a
-/// suffix. `roster::precedence` defines the order and tests it against a node's full history.
+/// Checks that member names are unique. If several members asked for the same name, the one that
+/// asked first must have it without a suffix. `roster::precedence` defines and tests that order.
 fn check_unique_names(host: usize, roster: &Roster) -> Result<(), InvariantViolation> {
     let mut shown = BTreeSet::new();
     let twice = roster.current().find(|member| !shown.insert(&member.name));

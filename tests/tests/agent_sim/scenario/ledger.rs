@@ -14,7 +14,8 @@ pub(super) struct AckedSimWrite {
     pub(super) value: u64,
     pub(super) stamp: String,
     pub(super) at_ms: u64,
-    /// Number of nodes that had the write when it was acknowledged, out of `of`.
+    /// Number of nodes that had stored the write when it was acknowledged. The next field is the
+    /// total number of nodes.
     pub(super) on: u32,
     pub(super) of: u32,
 }
@@ -27,7 +28,8 @@ pub(super) struct AckedSimRemoval {
     pub(super) at_ms: u64,
 }
 
-/// A time range whose data a host lost from its disk.
+/// A time range such that everything a host stored during it was lost, through a disk rollback or
+/// destruction.
 #[derive(Debug, Clone, Copy)]
 struct LostInterval {
     host: usize,

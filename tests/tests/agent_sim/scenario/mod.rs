@@ -63,7 +63,7 @@ const LONG_PARTITION_PERCENT: u64 = 6;
 /// Interval between invariant checks, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 100;
 
-/// Bounds on the clock skew, in milliseconds. Each run picks one.
+/// The possible values for the maximum clock skew, in milliseconds. Each run picks one of them.
 const SKEWS_MS: [i64; 3] = [0, 900, 20_000];
 
 /// The result of a run.
@@ -98,7 +98,8 @@ struct PendingSimCommand {
 struct SimHostState {
     is_running: bool,
     fate: HostLifecycle,
-    /// The token of a pending join. The host retries until it is admitted or permanently refused.
+    /// The join token, while this host is trying to join. The host retries until it is admitted or
+    /// permanently refused.
     token: Option<String>,
     snapshot: Option<Snapshot>,
     seen: HostObservations,
@@ -116,7 +117,7 @@ pub(crate) struct AgentSimulation<'a> {
     replies: BTreeMap<u64, ApiResult<SimReply>>,
     command_count: u64,
     writes: u64,
-    /// Join Information issued by members.
+    /// The join tokens that members have issued so far.
     tokens: Vec<String>,
     checked_ms: u64,
     rest_ms: u64,
@@ -130,8 +131,8 @@ pub(crate) struct AgentSimulation<'a> {
 }
 
 impl AgentSimulation<'_> {
-    /// Runs the simulation for `seed`. Agents that leave archive their data below `backups`, which
-    /// is their only disk access.
+    /// Runs the simulation for `seed`. An agent that leaves the cluster archives its data in the
+    /// directory `backups`. Nothing else touches the real file system.
     pub(crate) fn run(seed: u64, bug: Option<AgentSimBug>, backups: &Path) -> Outcome {
         let mut rng = SimRng::new(seed);
         let is_sparse = is_sparse();
@@ -146,7 +147,8 @@ impl AgentSimulation<'_> {
             .udp_capacity(4096)
             .build();
         let skew_ms = *rng.pick(&SKEWS_MS).expect("there are three");
-        // In every second run, clusters of six or more members use a sparse overlay.
+        // Odd seeds use the smallest connection limit, so that a cluster of six or more members is
+        // not fully connected.
         let connections =
             if is_sparse || seed % 2 == 1 { ACTIVE_VIEW_MIN } else { ACTIVE_VIEW_MAX };
         let hosts: Vec<_> = (0..=members)
@@ -242,7 +244,7 @@ impl AgentSimulation<'_> {
                 self.handle_reply(host, number, answer)?;
             }
             if let Some(cause) = self.hosts[host].take_exit_error() {
-                // The agent is restarted later, as after a crash.
+                // The agent exited with an error. Treat this like a crash, and schedule a restart.
                 self.log_event(format_args!("the agent of h{host} gives up: {cause}"));
                 self.on_agent_stopped(host);
                 ensure(Invariant::AlwaysWritable, self.budget.disk_failed(host), || {
@@ -304,7 +306,8 @@ fn random_skew(rng: &mut SimRng, most_ms: i64) -> i64 {
     rng.between(0, 2 * most_ms as u64) as i64 - most_ms
 }
 
-/// Returns whether every run uses seven hosts with a sparse overlay.
+/// Returns whether `PEERAGE_SPARSE` is set, which makes every run use seven hosts that are not
+/// fully connected.
 pub(crate) fn is_sparse() -> bool {
     std::env::var_os("PEERAGE_SPARSE").is_some()
 }

@@ -88,7 +88,8 @@ impl AgentSimulation<'_> {
     /// Starts a join on `host`.
     fn join(&mut self, host: usize, token: String) {
         self.ledger.invited.insert(self.hosts[host].id());
-        // A host that left has no roster, and its seed may know less than the host did before.
+        // Reset the observations of this host. If it was a member before, it discarded its roster
+        // on leaving, and the roster that it gets now can lack removals that it once knew.
         self.states[host].seen.reset();
         self.states[host].token = Some(token.clone());
         let is_contested = self.rng.chance(15);
@@ -104,7 +105,7 @@ impl AgentSimulation<'_> {
         for host in 0..self.hosts.len() {
             let busy = self.pending.values().any(|p| p.host == host);
             if self.states[host].is_running && !busy && self.states[host].token.is_some() {
-                // The seeds of an older token may no longer exist.
+                // Use the newest token, because the members listed in an older one might be gone.
                 let token = self.tokens.last().expect("the founder made one").clone();
                 let name = self.hosts[host].name();
                 self.send_command(host, SimCommand::Join { token, name });
@@ -136,7 +137,8 @@ impl AgentSimulation<'_> {
                 self.inject_fault()?;
             }
             if self.now_ms() >= last_ms {
-                // This partition is still in place when the faults end, and must heal.
+                // Start one last partition shortly before the fault phase ends, so that every run
+                // has to recover from one.
                 last_ms = u64::MAX;
                 self.partition_randomly();
             }
@@ -237,11 +239,12 @@ impl AgentSimulation<'_> {
         self.members().iter().any(|other| *other != host && !goes(other))
     }
 
-    /// Returns whether removing `host` now is safe for the simulation.
+    /// Returns whether `host` can be removed now without splitting the cluster for good.
     ///
-    /// If two hosts remove each other across a partition, a third member that knows both resolves
-    /// it consistently. But a host admitted by only one of the two would then know no other member.
-    /// Only an identity reset could reunite the sides, and simulated hosts do not support that.
+    /// The risk is that two hosts remove each other across a partition. A third member that knows
+    /// both resolves this consistently. But a host that only one of the two admitted would then
+    /// know no other member, and could only recover by an identity reset, which the simulation does
+    /// not support.
     fn may_remove(&self, host: usize) -> bool {
         let is_about_to = self
             .pending
@@ -264,20 +267,21 @@ impl AgentSimulation<'_> {
         self.ledger.removals.iter().any(|removal| removal.node == id)
     }
 
-    /// Picks a host that left, so that it can rejoin. Its earlier writes survive only on the
-    /// members that it notified.
+    /// Picks a host that has left the cluster, so that it can rejoin. Its earlier writes are
+    /// recorded as possibly lost, because it archived its data on leaving.
     fn take_departed_host(&mut self) -> Option<usize> {
         let left =
             |life: &SimHostState| life.is_running && matches!(life.fate, HostLifecycle::Left);
         let host = self.states.iter().position(left)?;
         self.states[host].fate = HostLifecycle::Present;
-        // An earlier write may still be waiting for other nodes.
+        // Extend the lost interval into the future, because a write made before the host left can
+        // still be acknowledged later.
         self.ledger.record_rollback(host, 0, self.now_ms() + WAIT_MAX_MS);
         Some(host)
     }
 
-    /// Follows the agent's advice for each host that its peers reject: leave, and rejoin with a
-    /// token from one of them. The host's writes from that period are lost.
+    /// Makes each host that its peers reject leave and then rejoin with a token from one of those
+    /// peers, as the agent's notice advises. Records that the host's earlier writes might be lost.
     pub(super) fn rejoin_rejected_hosts(&mut self) {
         for host in self.members() {
             let contested =
@@ -295,7 +299,7 @@ impl AgentSimulation<'_> {
         }
     }
 
-    /// Returns the hosts that run a member.
+    /// Returns the indices of the hosts whose agent is running and belongs to the cluster.
     pub(super) fn members(&self) -> Vec<usize> {
         let is_member = |host: &usize| {
             self.states[*host].is_running
@@ -380,7 +384,7 @@ impl AgentSimulation<'_> {
                 });
             }
             (SimCommand::Set { .. }, Err(error)) => {
-                // A node may refuse a write if it is leaving or its disk is full.
+                // A write is allowed to fail only if the node is leaving or its disk is full.
                 let may = matches!(error.code, ErrorCode::Busy | ErrorCode::Refused)
                     || (error.code == ErrorCode::Failed && self.budget.disk_failed(host));
                 ensure(Invariant::AlwaysWritable, may, || {
@@ -398,7 +402,8 @@ impl AgentSimulation<'_> {
             (SimCommand::Join { name: asked, .. }, Ok(SimReply::Joined { name })) => {
                 self.states[host].token = None;
                 self.states[host].fate = HostLifecycle::Present;
-                // A host that was already admitted but missed the response keeps its current name.
+                // The host can end up with a name other than the requested one: if an earlier join
+                // succeeded but its response was lost, the host keeps the name that it already has.
                 let own =
                     [&asked, CONTESTED_NAME, &self.hosts[host].name()].contains(&name.as_str());
                 let own = own || name.starts_with(RENAMED);
@@ -411,7 +416,8 @@ impl AgentSimulation<'_> {
                     format!("a good token is bad: {error}")
                 })?;
             }
-            // A host that was removed while it was leaving is permanently refused.
+            // Stop retrying the join. A host that was removed while it was leaving can never
+            // rejoin.
             (SimCommand::Join { .. }, Err(_)) if self.is_removed(host) => {
                 self.states[host].token = None
             }

@@ -1,4 +1,5 @@
-//! Engines with old or new API versions, many containers, hangs or invalid responses.
+//! Tests with container engines that have old or new API versions, run many containers, hang, or
+//! send invalid responses.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -108,7 +108,8 @@ fn node_going_down_in_maintenance_raises_no_alert() {
     fleet[1].kill();
     until("it is down", LATER, || fleet[0].state_of("pve-2"), |state| state == "down");
 
-    // Notifications are delivered in order.
+    // Make a later write and wait for its notification. Notifications are delivered in order, so an
+    // alert about the down node would have arrived by then.
     fleet[0].set("app/after", json!({"n": 1}));
     hook.wait_for(&["app/after"]);
     assert_eq!(hook.count(r#""kind":"down""#), 0);

@@ -42,7 +42,7 @@ fn wait_for_guest(agent: &Agent, name: &str, predicate: impl Fn(&Value) -> bool)
     until(&format!("{} shows {name} so", agent.name()), LATER, look, predicate)
 }
 
-/// Returns a node's branch of the agent's tree.
+/// Returns the entry for `node` in the agent's resource tree (the `tree` API route).
 fn tree_branch(agent: &Agent, node: &str) -> Value {
     agent.client().get(&format!("tree?target=node:{node}")).expect("it returns the tree")[0].clone()
 }

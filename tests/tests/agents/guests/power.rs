@@ -68,8 +68,9 @@ fn remote_power_actions_work_and_emit_events() {
     );
 }
 
-/// A node pauses after each response about another node's guests. A second engine changes shortly
-/// before each action, so that the action completes during that pause.
+/// A node rate-limits its guest updates to other nodes by pausing after each one. The test triggers
+/// such a pause through a second engine just before each power action. The guest list must still be
+/// current when the action returns.
 #[test]
 fn guest_list_reflects_an_action_as_soon_as_it_returns() {
     let (docker, podman) = (Dockerd::with_containers(&["web"]), Dockerd::with_containers(&["db"]));
@@ -164,7 +165,8 @@ fn per_guest_permission_limits_visibility_and_actions() {
     .assert_exit(0);
     let token = run(&fleet[0], "token create t --user ada --scope all").assert_exit(0).stdout;
     fleet.wait_converged();
-    // The permission is tied to the name, so it survives recreating the container.
+    // Recreate the container. The permission must still apply, because it refers to the name and
+    // not to the container ID.
     let old = wait_for_guest(&fleet[0], "web", Value::is_object);
     dockerd.create_container("web", json!({}));
     wait_for_guest(&fleet[0], "web", |web| web["id"] != old["id"]);

@@ -99,7 +99,8 @@ fn guests_without_a_live_replica_are_reported_as_unknown() {
 fn stopping_node_sends_its_last_change_to_its_replicas() {
     let dockerd = Dockerd::with_containers(&["web"]);
     let mut fleet = Fleet::create_from(vec![Agent::named("pve-1"), dockerd.agent("pve-2")]);
-    // More changes than the inventory replicas are sent within half a minute.
+    // Change the state often enough to hit the rate limit on inventory replication. The last change
+    // then reaches the other node only if it is sent at shutdown.
     for state in ["paused", "running", "paused", "running", "paused", "running", "dead"] {
         dockerd.set_state("web", state);
         let own = || tree_branch(&fleet[1], "pve-2")["guests"][0]["engine_state"].clone();
@@ -161,7 +162,8 @@ mod system {
         };
         keep(&fleet, first);
 
-        // No node has queried the guests yet, so only the replica holders know them.
+        // Kill the node that runs the guest. No node has queried its guests, so only the nodes that
+        // store a replica of its inventory know them.
         fleet.kill(&[0]);
         wait_for_guest(&fleet[first[0]], "web", is_old);
         fleet.kill(&first[..2]);
@@ -173,7 +175,8 @@ mod system {
             .assert_exit(5)
             .assert_stderr(&["pve-1 does not answer"]);
 
-        // The replica holders have the inventory on disk.
+        // Kill and restart the nodes that store a replica, to check that they keep the inventory on
+        // disk.
         fleet.kill(next);
         next.iter().for_each(|at| fleet[*at].restart());
         wait_for_guest(&fleet[next[0]], "web", is_old);

@@ -25,7 +25,8 @@ fn disconnected_pair_of_five_is_relayed() {
     assert_relayed(5, NetworkFault::PairCut(0, 4), &[(0, 4), (4, 0)]);
 }
 
-/// A connection needs packets in both directions, so the path is broken for both ends.
+/// Blocking one direction must make both nodes use a relay, because a connection needs packets in
+/// both directions.
 #[test]
 fn one_way_path_is_relayed_in_both_directions() {
     assert_relayed(3, NetworkFault::OneWay { from: 0, to: 1 }, &[(0, 1), (1, 0)]);

@@ -168,7 +168,7 @@ fn page_problems(browser: &Browser, look: DisplayMode) -> Vec<String> {
     if widths.as_i64() > Some(0) {
         faults.push(format!("it scrolls sideways by {widths} pixels"));
     }
-    // The remaining checks need JavaScript.
+    // Skip the remaining checks when JavaScript is disabled, because they run scripts in the page.
     if look != DisplayMode::NoScript {
         faults.extend(Some(small_targets(browser)).filter(|targets| !targets.is_empty()));
         faults.extend(browser.accessibility_violations());
@@ -218,8 +218,8 @@ fn live_updates_preserve_pending_input() {
     let more = nodes().unwrap_or_default().saturating_sub(before.unwrap_or_default());
     assert!(more < 80, "the page has grown by {more} elements");
 
-    // A field that was typed in and then restored follows remote changes. A field with pending
-    // input shows a warning.
+    // Change two fields from another node. The one whose input equals the stored value must take
+    // the new value. The one with unsaved input must show a warning instead.
     browser.fill("[id='field-share']", "round-9");
     fleet[1].set("storages/nas1", json!({"server": "192.0.2.55", "share": "theirs"}));
     browser.wait_for_text(".overtaken", "This field was changed");
@@ -270,10 +270,12 @@ fn ui_previews_and_undoes_a_change() {
 #[test]
 fn ui_reports_lost_node_and_reconnects() {
     let mut fleet = Fleet::create(2);
-    // A test agent keeps the same ports from its second start on.
+    // Restart the agent once up front. A test agent keeps its ports only from its second start on,
+    // and the browser needs a stable URL.
     fleet[0].stop();
     fleet[0].restart();
-    // A user's session survives an agent restart, unlike a session from a sign-in link.
+    // Sign in with a password, because such a session survives an agent restart. A session from a
+    // sign-in link does not.
     let mut browser = Browser::start();
     fleet[0].cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD).assert_exit(0);
     fleet[0]
@@ -349,7 +351,7 @@ fn impersonation_is_read_only() {
     assert_eq!(browser.count("main form.panel button"), 0);
     browser.screenshot("as-ada-plain");
     browser.click(".banner button");
-    // Navigating before the response arrives would cancel the form submission.
+    // Wait for the form submission to complete, because navigating away earlier would cancel it.
     until("the banner is gone", SOON, || browser.count(".banner"), |banners| *banners == 0);
     browser.open("/settings/storages/nas1");
     assert!(browser.count("main form.panel button") > 0);
@@ -406,7 +408,7 @@ fn ui_resolves_conflict() {
     browser.click(".foot .btn.primary");
     browser.wait_for_text("[role=alert]", "Nothing is chosen");
     assert_eq!(browser.count(".sides"), 1, "nothing is chosen for anybody");
-    // Typing another value selects it.
+    // Typing into the field for a third value also selects that option.
     browser.fill(".neither .mono", "192.0.2.93");
     browser.click(".foot .btn.primary");
     browser.wait_for_text("main", "There are no conflicts");

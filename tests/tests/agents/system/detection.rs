@@ -12,10 +12,10 @@ use peerage_tests::{Fleet, Lab, Layout, StateReports};
 /// Number of hosts.
 const NODES: usize = 10;
 
-/// Maximum duration of a freeze that still counts as one second.
+/// Maximum actual duration of an intended one-second freeze. A freeze that took longer is repeated.
 const FREEZE_MAX: Duration = Duration::from_millis(1_050);
 
-/// How long a state change may still arrive after its cause has ended.
+/// Time to wait after a fault has ended, so that any late report of a node as down has arrived.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Polling interval for state changes, since agents keep only a bounded number of events.
@@ -72,7 +72,8 @@ fn one_second_freeze_causes_no_false_positive() {
         let frozen = &fleet[[2, 8][freezes.remaining() - 1]];
         let mut verdicts = StateReports::from_now(&fleet);
         let is_short = freezes.run(|| frozen.pause(), || frozen.resume());
-        // The frozen node could also blame its own delay on its peers.
+        // Wait before checking, because the resumed node could mistake its own pause for a failure
+        // of its peers and declare them down.
         thread::sleep(SETTLE_TIME);
         if is_short {
             verdicts.assert_none_down(&fleet);

@@ -88,7 +88,8 @@ fn joiner_is_reached_at_observed_address() {
     }
     let shown = three.cli(&["links", "pve-2"]).assert_exit(0);
     assert!(shown.stdout.contains(&seen), "{}", shown.stdout);
-    // Another member's Join Information lists the observed address too, after the advertised ones.
+    // A join token issued by another member lists the address that `pve-2` was observed at, after
+    // the addresses that it advertises.
     let token = three.invite(json!({}));
     let inspected = three.client().post("inspect", &json!({ "token": token })).unwrap();
     let id = member(&three, "pve-2")["id"].clone();
@@ -96,7 +97,8 @@ fn joiner_is_reached_at_observed_address() {
     let seed = seeds.iter().find(|seed| seed["id"] == id).expect("it is alive, so it is a seed");
     let addresses = seed["addresses"].as_array().unwrap();
     assert!(addresses.contains(&json!(seen)), "{seed}");
-    // Newly advertised addresses do not replace the observed one.
+    // Changing the advertised addresses must not discard the address at which the node was
+    // observed.
     two.cli(&["links", "set", "10.99.99.98"]).assert_exit(0);
     eventually("the others hear of its links", LATER, || {
         let member = member(&three, "pve-2");
@@ -181,10 +183,11 @@ fn v4(lab: &Lab, host: usize) -> IpAddr {
     lab.addresses(host)[0]
 }
 
-/// Waits until the agent is connected to the member at `ip` and the member is alive.
+/// Waits until the agent is connected to the member at `ip` and sees it as alive.
 ///
-/// A member under [`BLOCK_OUTGOING`] connects only after the agent has dialled it. From then on its
-/// own dial also gets through, and may be the connection that is kept.
+/// It does not check which side dialled. Once the agent has dialled a member that is under
+/// [`BLOCK_OUTGOING`], the firewall also passes that member's own dial, and either connection can
+/// be the one that is kept.
 #[track_caller]
 fn wait_for_connection(agent: &Agent, name: &str, ip: IpAddr) {
     let at = json!(format!("{ip}:4747"));

@@ -6,11 +6,11 @@ use peerage_tests::users::{User, first_line, start_multi_user_agent};
 use peerage_tests::wait::{SOON, eventually};
 use serde_json::json;
 
-/// Response time limit. Over ten times the benchmark result (`--rows users`), to allow for a loaded
-/// machine.
+/// Maximum response time. It is more than ten times the result of the `users` benchmark, to allow
+/// for a loaded machine.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
 
-/// Five users with 128 idle connections each must not occupy all slots.
+/// Five local users who each hold 128 idle connections to the socket must not lock out other users.
 #[test]
 fn idle_connections_do_not_lock_out_other_users() {
     let Some(agent) = start_multi_user_agent() else { return };
@@ -34,7 +34,7 @@ fn idle_connections_do_not_lock_out_other_users() {
     output.assert_stderr(&["you have 96 connections", "close some", "try again"]);
 }
 
-/// One user must not be able to take all 128 streams.
+/// One local user must not be able to take all 128 event streams that the agent allows.
 #[test]
 fn stream_limit_is_per_user() {
     let Some(agent) = start_multi_user_agent() else { return };

@@ -107,8 +107,8 @@ fn link_cut_restore_and_renumbering_work() {
     }
 }
 
-/// Waits until packets from host `from` arrive again. After a failed neighbour lookup, a host
-/// retries only once per second.
+/// Waits until packets from host `from` arrive at `to`. This can take a while after a fault,
+/// because a host retries a failed neighbour lookup only once per second.
 #[track_caller]
 fn wait_until_reachable(lab: &Lab, from: usize, to: IpAddr) {
     until(

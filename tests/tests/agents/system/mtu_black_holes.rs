@@ -1,8 +1,8 @@
 //! MTU black holes: paths that pass small packets and drop large ones, e.g. through a tunnel. QUIC
 //! cannot reduce its packet size below 1,200 bytes.
 //!
-//! Such a member must not be declared down just because small messages share packets with large
-//! ones. Nor may it silently appear healthy while no settings reach it.
+//! A member behind such a path must not be declared down just because its heartbeats were packed
+//! into large packets. It also must not appear healthy while no settings reach it.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use peerage_tests::wait::{LATER, eventually, until};
 use peerage_tests::{Agent, Fleet, Lab, Layout, StateReports};
 use serde_json::{Value, json};
 
-/// An MTU, in bytes, below QUIC's minimum (1,200 bytes of UDP) but above the failure detector's
-/// datagrams in a small cluster. With many updates to gossip, those grow to 1,100 bytes and no
-/// longer pass.
+/// An MTU, in bytes, that is too small for full QUIC packets (1,200 bytes of UDP payload). The
+/// failure detector's datagrams still fit in a small cluster. With many updates to gossip, they
+/// would grow to 1,100 bytes and be dropped too.
 const NARROW_BYTES: u32 = 1100;
 const USUAL_BYTES: u32 = 1500;
 

@@ -23,8 +23,8 @@ fn three_way_partition_heals() {
     partition_and_heal(&[&[0, 1, 2], &[3, 4, 5], &[6, 7, 8]]);
 }
 
-/// Nodes never forget a member's address, and reconnect without the member that invited them. In
-/// the long run, the partition outlasts every mesh timeout.
+/// The two sides of a partition must reconnect even though the node that invited them is gone. In
+/// soak mode, the partition lasts longer than every connection timeout.
 #[test]
 fn long_partition_heals_without_original_seed() {
     let Some(mut lab) = Lab::build_or_skip(Layout::of(6)) else { return };
@@ -36,7 +36,8 @@ fn long_partition_heals_without_original_seed() {
     drop(fleet.take(0));
     let sides: [&[usize]; 2] = [&[0, 1], &[2, 3, 4]];
     wait_for_partition(&fleet, &sides);
-    // Two of six nodes cannot know which side failed. This node may or may not consider itself
+    // This node reaches too few members to know which side failed, so the removal needs `--force`.
+    // Only part of the message is checked, because it varies with whether the node considers itself
     // isolated.
     fleet[0]
         .cli(&["remove", "pve-1"])

@@ -99,8 +99,8 @@ fn restarted_node_is_reached_at_new_address() {
     wait_for_any_link(&fleet, "pve-3", &lab.addresses(2), LATER);
 }
 
-/// Each renumbered node still knows the addresses of the two unchanged nodes, although they do not
-/// know its new one.
+/// Two of four nodes restart with new addresses. The others cannot find them, but they can still
+/// dial the two unchanged nodes.
 #[test]
 fn cluster_recovers_when_half_is_renumbered() {
     let Some(mut lab) = Lab::build_or_skip(Layout::of(4)) else { return };
@@ -146,8 +146,8 @@ fn dual_stack_nodes_reach_ipv6_only_node() {
     wait_for_any_link(&fleet, "pve-4", &["fd77::99".parse().unwrap()], LATER);
 }
 
-/// Hypervisors often have identical bridge addresses. The error must say that the address is the
-/// joiner's own, instead of naming the joiner as an unexpected remote node.
+/// Hypervisors often have identical bridge addresses, so an address in a join token can also belong
+/// to the joining host. The error must say that, instead of reporting an unexpected remote node.
 #[test]
 fn join_error_identifies_own_address() {
     let Some(lab) = Lab::build_or_skip(Layout::of(2).families(Families::V4)) else { return };
@@ -170,8 +170,8 @@ fn join_error_identifies_own_address() {
     assert!(!refused.stderr.contains(&me), "{}", refused.stderr);
 }
 
-/// QUIC needs an MTU of 1,228 bytes. With a smaller one ping still works, so the error must report
-/// the MTU known to the kernel instead of a silent seed.
+/// QUIC needs an MTU of 1,228 bytes. With a smaller one, a join fails although ping works, so the
+/// error must report the interface's MTU instead of just a timeout.
 #[test]
 fn join_error_reports_small_mtu() {
     let Some(lab) = Lab::build_or_skip(Layout::of(2).families(Families::V4)) else { return };

@@ -18,8 +18,8 @@ const NODES: usize = 5;
 /// Number of writes on each node between two upgrade steps.
 const WRITES: u64 = 10;
 
-/// Delay between writes. Each write is an event on every node, and an agent keeps only a few
-/// thousand events, which the test scans for nodes declared down.
+/// Delay between writes. It limits the rate of events, because an agent keeps only a few thousand
+/// and the test must not miss one that declares a node down.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[test]
@@ -104,8 +104,8 @@ fn old_binary() -> PathBuf {
 fn assert_interoperate(agents: [Agent; 3]) {
     let mut fleet = Fleet::start_from(agents.into());
     fleet[0].create(DATA_CENTER);
-    // The third node joins through a seed of its own version, which passes on data from the other
-    // version.
+    // Join the third node through the second, which has the same version. It thus receives the
+    // other version's data indirectly.
     for (seed, joiner) in [(0, 1), (1, 2)] {
         let token = fleet[seed].invite(json!({}));
         fleet[joiner].cli(&["join", &token]).assert_exit(0);

@@ -36,18 +36,20 @@ const FAST_ROUNDS: u32 = 5;
 /// Interval between exchanges without urgent updates.
 const QUIET_PAUSE: Duration = Duration::from_secs(30);
 
-/// Minimum interval between load or memory updates, per member of the peer subset. A node thus
-/// receives about one such update in this time, regardless of cluster size.
+/// Minimum interval between a node's load or memory updates. It is multiplied by the number of
+/// nodes that gossip with each other, so each node receives about one update per this interval,
+/// regardless of cluster size.
 const SAMPLE_PER_MEMBER: Duration = Duration::from_secs(2);
 
-/// Minimum interval between urgent updates, per member of the peer subset, if the active view is
-/// partial. Every write changes every node's digest, and every node verifies every record.
+/// Minimum interval between a node's urgent updates, multiplied by the number of nodes it gossips
+/// with. It applies only in clusters too large for a full mesh. The limit is needed because every
+/// settings write changes every node's record, and every node verifies every record.
 const URGENT_PER_MEMBER: Duration = Duration::from_millis(200);
 
 /// Time without contact after which a member counts as silent.
 const SILENT_AFTER: Duration = Duration::from_secs(600);
 
-/// One in this many exchanges is with a silent member.
+/// One in this many exchanges goes to a member that has not been heard from for [`SILENT_AFTER`].
 const SILENT_TURN: u32 = 3;
 
 /// Received updates are batched for this fraction (1/n) of the exchange interval before being
@@ -66,8 +68,8 @@ pub trait NodeMetaTransport: Send + Sync + 'static {
     /// Sends a message to `node` if it is connected.
     fn send_message(&self, node: NodeId, message: Bytes);
 
-    /// Whether to start a round; called once per round. A slow host skips some, which is harmless
-    /// because a later round carries the same data.
+    /// Returns whether the host has spare time to start a gossip round. Called once per round.
+    /// Skipping a round is harmless because a later round carries the same data.
     fn has_time(&self) -> bool {
         true
     }
@@ -114,7 +116,8 @@ pub struct NodeMetaHandle {
     own: watch::Sender<NodeMeta>,
     all: watch::Receiver<AllNodeMeta>,
     circle: watch::Receiver<usize>,
-    /// Closed when the last handle is dropped. Sending on it ends the task earlier.
+    /// Keeps the task running: the channel closes when the last handle is dropped. Sending on it
+    /// stops the task at once.
     alive: mpsc::Sender<()>,
 }
 
@@ -223,7 +226,8 @@ struct NodeMetaTask<M> {
     shared_bits: u32,
     /// The number of exchanges started.
     rounds: u32,
-    /// The silent member that was contacted last.
+    /// The member contacted last among those not heard from for [`SILENT_AFTER`], which are tried
+    /// round-robin.
     last_silent: Option<NodeId>,
     active_view: watch::Receiver<ActiveView>,
     /// This node's last signed metadata, and when it was signed.
@@ -240,8 +244,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         mut inbox: mpsc::Receiver<ReceivedMessage>,
         mut handles: mpsc::Receiver<()>,
     ) {
-        // `turn` is the time of the next exchange, and `look` the time to publish received updates,
-        // if there are any.
+        // `next_exchange` is the time of the next exchange, and `next_publish` the time to publish
+        // received updates, if there are any.
         let (mut turn, mut look) = (Instant::now(), None);
         loop {
             tokio::select! {
@@ -379,8 +383,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         if partners.is_empty() && !waits_for_kept { self.subset.clone() } else { partners }
     }
 
-    /// Picks the next partner: a random recently heard member, or every [`SILENT_TURN`] rounds the
-    /// next silent one.
+    /// Picks the peer for the next exchange, normally a random member that was heard from recently.
+    /// Every [`SILENT_TURN`] rounds it picks a member that was not.
     fn next_partner(&mut self) -> Option<NodeId> {
         let partners = self.partners();
         let next = self.active_view.borrow().next.filter(|next| partners.contains(next));

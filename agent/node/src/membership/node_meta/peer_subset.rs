@@ -11,7 +11,8 @@ pub use peerage_swim::overlay::CIRCLE_MAX;
 use peerage_swim::overlay::circle_bits;
 use peerage_types::id::NodeId;
 
-/// Minimum interval between exchanges, used for short messages while there are updates.
+/// Minimum interval between metadata exchanges. It applies while updates are spreading and messages
+/// have at most [`ENTRIES_SHORT`] entries.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Maximum number of entries in a short message (about 2 KB).
@@ -28,8 +29,9 @@ pub fn exchange_interval(entries: usize) -> Duration {
     PAUSE_MIN.mul_f64(times.max(1.0)).min(PAUSE_MAX)
 }
 
-/// Returns how many leading id bits the members of a subset share, given the member count and the
-/// current value `now`. Uses hysteresis, so that a count near a threshold does not cause flapping.
+/// Returns how many leading id bits the members of a gossip subset share, given the member count
+/// and the value in use, `current_bits`. Uses hysteresis, so that a count near a threshold does not
+/// cause flapping.
 pub(super) fn shared_bits(members: usize, now: u32) -> u32 {
     // Ids are public keys and so uniformly distributed, which makes the subsets about equal in
     // size.

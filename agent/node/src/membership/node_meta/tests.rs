@@ -63,7 +63,7 @@ fn fleet(of: u8) -> (Arc<Net>, Vec<Node>) {
     (net, nodes)
 }
 
-/// Waits at most 20 s until `node` has metadata of `about` that satisfies `holds`.
+/// Waits at most 20 s until `node` has metadata of `about` that satisfies `predicate`.
 async fn wait_for_meta(
     node: &Node,
     about: NodeId,

@@ -12,7 +12,7 @@ pub struct RejectionReport {
     pub by: Vec<NodeId>,
     /// The description of the rejection.
     pub message: String,
-    /// What to do.
+    /// Advice for the operator on how to resolve the rejection.
     pub hint: String,
 }
 

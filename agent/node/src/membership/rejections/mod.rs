@@ -63,12 +63,12 @@ impl MembershipRejections {
         }
     }
 
-    /// Whether a rejection by this node is recorded.
+    /// Returns whether a rejection from node `by` is recorded.
     pub(super) fn contains(&self, by: &NodeId) -> bool {
         self.table.contains(by)
     }
 
-    /// Returns the persistent rejections.
+    /// Returns a report for each rejection that has lasted long enough to be shown to the operator.
     pub fn persistent(&self) -> Vec<RejectionReport> {
         let roster = self.members.roster();
         let standing = self.table.reported();
@@ -95,7 +95,8 @@ impl MembershipRejections {
             let grounds = self.table.reason(&by);
             let matters =
                 is_member == matches!(grounds, Some(MembershipRejectionReason::AdmittedBy(_)));
-            // An unreachable node proves nothing. If it rejects again, the gate records that.
+            // Keep retrying if the node is unreachable. If it rejects this node again, the
+            // handshake code records that.
             let is_over = !matters
                 || self.mesh.is_connected(by)
                 || match self.mesh.connect(by).await {
@@ -118,7 +119,8 @@ impl MembershipRejections {
     /// its metadata, so that the other members on this side dial them too.
     fn publish(&self) {
         let contested = self.persistent();
-        // Each kind of rejection is announced once, however many nodes report it later.
+        // The grade is the number of distinct reasons, so each reason is announced once, however
+        // many nodes report it later.
         let grade = u8::try_from(contested.len()).unwrap_or(u8::MAX);
         let all = |each: fn(&RejectionReport) -> &str| {
             contested.iter().map(each).collect::<Vec<_>>().join("; ")

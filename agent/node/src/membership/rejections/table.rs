@@ -10,14 +10,15 @@ use tokio::time::Instant;
 /// Maximum number of recorded rejections. More would add no information.
 const REJECTIONS_MAX: usize = 16;
 
-/// How long a rejection must persist to be reported. By then an admission has propagated.
+/// How long a rejection must persist before it is reported. The delay gives a recent admission time
+/// to reach the rejecting node.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 /// Why a node rejects this node's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MembershipRejectionReason {
-    /// This node's admission chain includes a node that had left or was removed before the
-    /// rejecting node learned of the admission.
+    /// This node was admitted, directly or indirectly, by the given node. That node had left or was
+    /// removed before the rejecting node learned of the admission.
     AdmittedBy(NodeId),
     /// Each side removed the other before learning of its own removal.
     PutOutBoth {
@@ -71,7 +72,7 @@ impl RejectionTable {
         standing
     }
 
-    /// Returns the nodes with a reported mutual removal.
+    /// Returns the nodes that were removed here and are reported to have removed this node in turn.
     pub(super) fn mutually_removed(&self) -> Vec<NodeId> {
         let objections = self.lock();
         let of_both = |o: &&RejectionEntry| {
@@ -125,8 +126,8 @@ mod tests {
         NodeId([n; 32])
     }
 
-    /// An admission and the removal of its writer propagate independently, so one rejection may be
-    /// transient.
+    /// A single rejection can be transient, because the admission of a node and the removal of the
+    /// member that admitted it propagate independently.
     #[tokio::test(start_paused = true)]
     async fn only_persistent_rejections_are_reported_once() {
         let table = RejectionTable::default();

@@ -147,8 +147,8 @@ impl Serve<RemoveGrant> for Agent {
                 Some(until_ms) => Grant::suspend_edit(touch, until_ms),
                 None => Grant::revoke_edit(touch),
             };
-            // A default grant lapses as soon as an explicit grant replaces it, so write a
-            // replacement that has already ended.
+            // A built-in default grant is not stored, so it cannot be deleted. An explicit grant
+            // overrides it, so store an explicit copy that is already revoked.
             if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
                 if until_ms.is_some() {
                     let message = "what holds by default cannot be ended for a trial";

@@ -81,7 +81,8 @@ impl Serve<MakeLink> for Agent {
         if hosts.is_empty() {
             hosts.push("localhost".to_owned());
         }
-        // The secret goes in the URL fragment, which browsers do not send and so no log records.
+        // The secret goes in the URL fragment. Browsers do not send the fragment to the server, so
+        // it appears in no log.
         let port = address.port();
         let mut urls =
             hosts.into_iter().map(|host| format!("https://{host}:{port}/sign-in#{secret}"));
@@ -96,7 +97,7 @@ enum SessionOwner {
     User(UserId),
     /// A Unix user of this host, by UID.
     Local(u32),
-    /// Matches no session: the caller is a Unix user of another host.
+    /// The caller is a Unix user of another host, and so owns no session here.
     None,
 }
 
@@ -218,7 +219,8 @@ impl Agent {
     pub async fn sign_out(&self, caller: &Caller) {
         let Some(session) = caller.session() else { return };
         self.sign_in.end_session(session);
-        // The session of a Unix user is valid only on this node.
+        // Only the sessions of cluster users need a replicated revocation. A Unix user's session is
+        // valid only on this node.
         let SessionOwner::User(user) = SessionOwner::of(caller) else { return };
         let end = move |sight: &AccessTxContext<'_>| {
             Ok(((), vec![end_session_edit(sight, user, session)]))

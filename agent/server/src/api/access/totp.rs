@@ -30,8 +30,8 @@ impl Serve<SetTotp> for Agent {
     }
 }
 
-/// Rejects replacing an active TOTP key from the user's own session, which would need only the
-/// session and the password.
+/// Returns an error if a user tries to replace their own active TOTP key. Otherwise a stolen
+/// session and the password would be enough to replace the second factor.
 fn check_can_enable_totp(caller: &Caller, account: &Account) -> ApiResult<()> {
     if account.codes.is_none() || !is_own_session(caller, account) {
         return Ok(());

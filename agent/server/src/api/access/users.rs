@@ -59,7 +59,8 @@ fn updated_user((id, policy): (UserId, Policy)) -> ApiResult<api::User> {
     Ok(user_to_api(account, &policy.access))
 }
 
-/// Returns a random session generation. Storing it invalidates the user's existing sessions.
+/// Returns a random value for a user's session generation. Sessions are tied to that value, so
+/// storing a new one invalidates the user's existing sessions.
 fn new_session_generation() -> String {
     data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>())
 }
@@ -122,8 +123,9 @@ impl Serve<SetUser> for Agent {
             let id = account.id;
             let taken = taken_names(sight.access, Some(id));
             let name = name.map(|name| validate_new_name(&name, "user", taken)).transpose()?;
-            // Sessions must not come back with the account. Ending them on both transitions also
-            // covers accounts that expired, or that version 0.1 disabled.
+            // Re-enabling or renewing an account must not revive its old sessions. Sessions are
+            // therefore ended on enabling as well as on disabling, which also covers accounts that
+            // expired or that version 0.1 disabled.
             let is_renewed = expires.is_some() && account.has_expired(sight.touch.at_ms);
             let ends_sessions = is_renewed || enabled == Some(account.disabled);
             let update = AccountUpdate {

@@ -52,7 +52,8 @@ pub(super) async fn write_unchecked<T: Send + 'static>(
     let actor = caller.actor();
     let policy = agent.sign_in.rights().policy();
     let touch = AuditStamp { by: membership.me, actor: actor.clone(), at_ms: policy.now_ms };
-    // Root can always restore access, so it may lock out all administrators.
+    // A host's root user can always restore access, so root is allowed to make a change that locks
+    // out all administrators.
     let may_lock_out = match caller {
         Caller::Process(process) => policy.host.rank(process) == Rank::Root,
         _ => false,
@@ -124,7 +125,8 @@ pub(super) fn resolve_groups(access: &Access, names: &[String]) -> ApiResult<Vec
     names.iter().map(|name| Ok(group(name)?.id)).collect()
 }
 
-/// Resolves group names to IDs, among the groups in `of` only.
+/// Resolves the names of the groups to leave to IDs. Only the current groups, given in `of`, are
+/// searched.
 pub(super) fn groups_to_quit(
     access: &Access,
     of: &Groups,
@@ -146,7 +148,8 @@ pub(super) fn check_no_deny_rules(sight: &AccessTxContext<'_>, subject: Subject)
     Err(ApiError::new(ErrorCode::Refused, message).hint(hint))
 }
 
-/// Returns the number of dependent records that end with a subject, and the edits that remove it.
+/// Returns the edits that remove a user, group or role, preceded by the number of dependent records
+/// that are removed with it.
 pub(super) fn removal_edits(
     sight: &AccessTxContext<'_>,
     subject: Subject,

@@ -17,7 +17,7 @@ use crate::api::agent::run_to_completion;
 use crate::api::failure::{require_membership, write_error};
 use crate::api::{Agent, ApiResult, List, Serve};
 
-/// Hint for when the CA does not respond after a key has been committed.
+/// Error hint for when the account key has been stored but the CA has not responded.
 const RETRY_HINT: &str = "the nodes keep retrying: `peerage acme account list` shows the status";
 
 impl Serve<ListAccounts> for Agent {
@@ -73,8 +73,8 @@ impl Serve<AddAccount> for Agent {
             .hint("get a key id and a key from the CA, and give --eab-kid and --eab-hmac-key"));
         }
         let is_new = before.url.is_none();
-        // For terms without an HTTP URL, such as pebble's `data:` URL, record the URL of the
-        // directory that contains them.
+        // If the terms of service have no HTTP URL (the pebble test CA uses a `data:` URL), record
+        // the URL of the ACME directory instead.
         let place = |url: String| if url.starts_with("http") { url } else { directory.clone() };
         let mut edit = edit_of(json!({
             "directory": directory,
@@ -155,7 +155,8 @@ impl Serve<RolloverAccount> for Agent {
             offered.ok_or_else(|| refused("this CA changes no keys: add another account"))?;
             let key = x509::generate(KeyType::P256).map_err(failed)?;
             let (path, edit) = (path_of(ACCOUNTS, &name)?, edit_of(json!({"next-key": key}))?);
-            // Keep a next key that another caller wrote meanwhile: the CA may already know it.
+            // If a concurrent request has already stored a replacement key, keep that one: the CA
+            // might already have accepted it.
             let unless_begun = move |replica: &Replica, _: &_| {
                 let begun = replica.document(&path).and_then(|document| document.value("next-key"));
                 Ok(begun.is_none().then_some((path, edit)).into_iter().collect())

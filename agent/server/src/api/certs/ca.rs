@@ -102,7 +102,8 @@ impl Agent {
         authority: &Authority,
         permit: Vec<String>,
     ) -> ApiResult<Value> {
-        // Do not replace the new root: some clients may already trust only that one.
+        // Refuse to restart a rotation unless the new root's key is exposed: some clients might
+        // already trust only the new root.
         if authority.next_key.is_some() && !self.is_next_root_exposed().await? {
             return Err(refused("a rotation is under way").hint(
                 "`peerage ca rotate --finish` ends it, once all clients trust the new root",
@@ -114,8 +115,8 @@ impl Agent {
         let wished =
             [authority.permitted.clone(), authority.next_permitted.clone(), permit].concat();
         let permitted = (!wished.is_empty()).then(|| {
-            // Do not permit domains from members' addresses: a compromised member can advertise any
-            // domain.
+            // Do not add domains from members' addresses to the CA's name constraints, because a
+            // compromised member can advertise any domain.
             let known = Authority::constraints(&wished, &Default::default());
             let mut all = Authority::constraints(&wished, &fleet.roster);
             all.retain(|it| known.contains(it) || it.contains('/') || !it.contains('.'));
@@ -169,7 +170,8 @@ impl Agent {
         }))
     }
 
-    /// Writes the CA, unless another caller has changed its roots since `seen` was read.
+    /// Writes the CA's document. Fails if its root certificates differ from those in `seen`, which
+    /// means that a concurrent request changed them.
     async fn store_ca(
         &self,
         caller: &Caller,

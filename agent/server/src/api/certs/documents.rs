@@ -1,4 +1,5 @@
-//! Reads and writes the documents of certificates, for callers with the rights `cert.*`.
+//! Reads and writes the settings documents for certificates, on behalf of callers with `cert.*`
+//! privileges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ impl Agent {
         membership.replica.read(look).await.map_err(write_error)
     }
 
-    /// Validates the edits that `decide` returns against their sections and writes them as one
+    /// Validates the edits that `decide` returns against the settings schema and writes them as one
     /// commit.
     pub(super) async fn store(
         &self,
@@ -47,7 +48,8 @@ impl Agent {
         decide: impl FnOnce(&Replica, &Views) -> ApiResult<Edits> + Send + 'static,
     ) -> ApiResult<()> {
         let decide = move |replica: &Replica, views: &Views, sight: &VisibilityFilter| {
-            // These operations may change the type of a certificate or plugin.
+            // Relax validation so that the `type` field of a certificate or plugin, which is
+            // normally immutable, can be changed.
             let options =
                 WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(sight) };
             prepare_edits(replica, decide(replica, views)?, options)

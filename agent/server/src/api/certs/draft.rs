@@ -81,7 +81,7 @@ impl Draft {
     }
 
     /// Rejects changes that affect the hosts (files, reload commands, web UI), unless the caller
-    /// may modify all certificates.
+    /// has the privilege to modify all certificates.
     pub(super) fn authorize(
         self,
         before: Option<&Spec>,
@@ -115,7 +115,8 @@ impl Draft {
                 && spec.members(roster).any(|member| other.is_for(member, roster))
         };
         let mut others = fleet.catalog.specs.iter().filter(|(other, _)| &***other != name);
-        // The caller may not be allowed to know the name of the other one.
+        // The error does not name the other certificate, because the caller might not be allowed to
+        // see it.
         if others.any(|(_, it)| it.value.as_ref().is_ok_and(clashes)) {
             return Err("another certificate uses that directory: give each its own".to_owned());
         }

@@ -1,5 +1,5 @@
-//! Imports a certificate that another program ordered. The setting and the record are written in
-//! one commit, so that no node orders a certificate in between.
+//! Imports a certificate that another program ordered. Its configuration and the certificate itself
+//! are written in one commit, so that no node starts a new order in between.
 
 use peerage_api::certs::{Cert, ImportCert};
 use peerage_host::clock::rfc3339;

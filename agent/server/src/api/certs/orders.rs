@@ -197,13 +197,15 @@ impl Agent {
     }
 }
 
-/// Returns whether the catalog contains the certificate. A document from another node is readable
-/// shortly before it is on disk here, and would be shown as failing until then.
+/// Returns whether the certificate catalog contains this name. The catalog is updated only once a
+/// replicated document is on disk, so a new certificate is hidden until then instead of being shown
+/// as failing.
 fn is_in_catalog(fleet: &Fleet, name: &str) -> bool {
     fleet.catalog.specs.contains_key(name)
 }
 
-/// Looks up a certificate's spec and its slots: all of them, or only that of the node `on`.
+/// Returns a certificate's spec and its slots. A slot identifies one issued copy, either shared or
+/// for one node. If `on` names a node, only that node's slot is returned.
 fn find_slots<'f>(
     fleet: &'f Fleet,
     name: &str,

@@ -78,7 +78,8 @@ impl Serve<TagGuest> for Agent {
         TagGuest { node, engine, key, add, remove }: TagGuest,
     ) -> ApiResult<Tagged> {
         let (id, guest) = (self.resolve_node_id(&node)?, GuestKey { engine, key });
-        // Tags can still be removed from a guest that no longer exists.
+        // Look up the guest, but require it to exist only when tags are added: tags can still be
+        // removed from a deleted guest.
         let seen = self.guests.fetch(&[id]).await.remove(&id);
         let listed = seen.as_ref().and_then(|seen| seen.inventory.guest(&guest));
         if let Some(tag) =

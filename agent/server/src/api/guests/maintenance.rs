@@ -1,5 +1,5 @@
-//! Handlers for node maintenance. Only the node itself can drain and resume, but any node can set
-//! or clear its maintenance mark.
+//! Handlers for node maintenance. Draining (stopping a node's guests) and resuming run on the
+//! affected node itself. Any node can set or clear another node's maintenance flag.
 
 use peerage_api::guests::{DrainNode, DrainReport, DrainStep, ResumeNode, StepOutcome};
 use peerage_api::{ApiError, ErrorCode, Wait};
@@ -95,8 +95,8 @@ impl Serve<ResumeNode> for Agent {
 }
 
 impl Agent {
-    /// Checks that the caller may start and stop every guest that the plan affects, and omits other
-    /// steps that the caller may not see.
+    /// Checks that the caller is allowed to start and stop every guest that the plan affects.
+    /// Removes the steps for unaffected guests that the caller is not allowed to see.
     fn authorize_plan(&self, caller: &Caller, mut plan: DrainReport) -> ApiResult<DrainReport> {
         let (policy, node) = (self.sign_in.rights().policy(), plan.node.clone());
         let may = |verb: Verb, step: &DrainStep| {

@@ -25,8 +25,8 @@ use crate::api::{
 /// Estimated size of one guest in a response, in bytes.
 const GUEST_BYTES: usize = 1024;
 
-/// Debounce delay of a watch stream. `POLL_INTERVAL` is the longest time between polls, each of which
-/// renews the subscriptions.
+/// Debounce delay of a stream of guest changes. [`POLL_INTERVAL`] is the longest time between two
+/// polls of the guest list; each poll keeps the other nodes' inventories being watched.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -210,7 +210,8 @@ impl Agent {
                     .ok()?;
             }
             let _ = timeout(POLL_INTERVAL, news.next()).await;
-            // Poll less often in a large cluster: each guest takes a few microseconds.
+            // Lengthen the delay with the number of guests, because every iteration spends a few
+            // microseconds per guest.
             sleep(DEBOUNCE + Duration::from_micros(50) * reported.len() as u32).await;
         }
     }

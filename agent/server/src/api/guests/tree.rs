@@ -35,8 +35,9 @@ impl Agent {
         self.branches(caller, target, stems, &seen)
     }
 
-    /// Returns the tree immediately, from cached inventories. Missing ones trigger a change
-    /// notification when they arrive.
+    /// Returns the tree of nodes and guests immediately, from cached inventories. Missing
+    /// inventories are fetched in the background and trigger a change notification when they
+    /// arrive.
     pub fn cached_tree(&self, caller: &Caller, target: &Target) -> Vec<Branch> {
         if !decide(&self.sign_in.rights().policy(), caller, AUDIT.on(Resource::Anywhere)).allows() {
             return Vec::new();
@@ -106,20 +107,21 @@ impl Agent {
     }
 }
 
-/// The context for building the branches of one response.
+/// The inputs for building a guest tree response. A branch of the tree is one node with its guests.
 struct TreeBuilder<'d> {
     policy: &'d Policy,
     caller: &'d Caller,
     target: &'d Target,
     marks: &'d Labels,
-    /// For each member that runs as a guest: its host node and its guest key.
+    /// For each cluster member that is itself a VM or container: the node that hosts it, and its
+    /// guest key there.
     hosts: &'d BTreeMap<NodeId, (NodeId, GuestKey)>,
     now_ms: u64,
 }
 
 impl TreeBuilder<'_> {
-    /// Builds a node's branch. Returns `None` if the caller may audit neither the whole node nor
-    /// any of its guests.
+    /// Builds the tree entry for a node and its guests. Returns `None` if the caller is allowed to
+    /// see neither the whole node nor any of its guests.
     fn branch(
         &self,
         seen: Option<&NodeGuests>,

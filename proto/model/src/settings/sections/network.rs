@@ -14,7 +14,7 @@ pub(super) const NETWORK: Section = Section {
     types: TYPES,
 };
 
-/// The types that are zones.
+/// The document types of the `network` section that define a network zone.
 const ZONES: &[&str] = &["simple", "vlan", "qinq", "vxlan", "evpn"];
 
 /// A VLAN id (IEEE 802.1Q).

@@ -172,7 +172,7 @@ fn leave_is_seen_immediately() {
     net.run(50 * MS);
     assert!(net.survivors_see(0, State::Left));
     assert_eq!(net.status(1, 0).why, StateReason::Goodbye);
-    // Stale gossip must not bring it back.
+    // Stale gossip must not make the departed node appear alive again.
     net.run(10 * SECOND);
     assert!(net.survivors_see(0, State::Left));
 }
@@ -254,7 +254,8 @@ fn forged_generation_cannot_keep_a_node_down() {
     }
 }
 
-/// The leaving node reaches only one member directly.
+/// The leaving node can reach only one member directly, so the others must learn of the leave
+/// through forwarding.
 #[test]
 fn leave_is_forwarded_to_unreached_members() {
     let mut net = Network::converged(24, 10);
@@ -360,7 +361,8 @@ fn isolated_node_recovers() {
     }
     net.partition = None;
     net.run_until(30 * SECOND, |net| net.all_in_state(State::Alive)).expect("heals");
-    // A member that hears from the node directly knows that it was running.
+    // At least one member must diagnose the absence as a network partition, because it learns
+    // directly from the node that its agent kept running.
     let how = |net: &Network, of| match net.status(of, 0).why {
         StateReason::Back { how, .. } => how,
         other => panic!("{other:?}"),
@@ -498,7 +500,8 @@ fn idle_cluster_sends_few_datagrams() {
     net.run(60 * SECOND);
     let per_node_and_second = net.sent as f64 / 32.0 / 60.0;
     println!("{per_node_and_second:.2} datagrams sent per node and second");
-    // One heartbeat every 0.7 s, one visit every 6 s, and nothing else.
+    // An idle node sends one heartbeat every 0.7 s, one extra heartbeat every 6 s, and nothing
+    // else.
     assert!(per_node_and_second < 1.6, "{per_node_and_second}");
 }
 
@@ -678,7 +681,7 @@ fn staggered_start_mostly_uses_the_active_view() {
 fn lost_down_update_is_repaired_by_view_comparison() {
     for leaves in [false, true] {
         let mut net = Network::converged(26, 10);
-        // Only its two neighbours talk to node 7, so it learns about node 2 only by gossip.
+        // Drop all gossip to node 7. It does not monitor node 2, so it misses that node's failure.
         net.drops_gossip_to = Some(7);
         if leaves {
             let now = net.now();

@@ -129,7 +129,7 @@ impl Network {
         self.cores[node] = None;
     }
 
-    /// Gives node `at` evidence that node `about` has failed.
+    /// Gives the observing node evidence that the target node has failed.
     pub(super) fn report_evidence(&mut self, at: usize, about: usize, evidence: Evidence) {
         let now = self.now();
         if let Some(core) = self.cores[at].as_mut() {
@@ -168,7 +168,8 @@ impl Network {
         }
     }
 
-    /// Sends a packet. An empty one acknowledges a heartbeat.
+    /// Puts a packet in flight, unless it is lost. An empty packet models the transport's
+    /// acknowledgement of a heartbeat.
     pub(super) fn transmit(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
         let side = |node| self.partition.as_ref().is_some_and(|cut| cut.contains(&node));
         let lost = self.rng.random_range(0..100) < self.loss_percent
@@ -242,7 +243,8 @@ impl Network {
         self.mono = end;
     }
 
-    /// Runs until `holds` is true and returns the elapsed time, or `None` after `bound`.
+    /// Runs until the condition is true and returns the elapsed time. Returns `None` if the timeout
+    /// expires first.
     pub(super) fn run_until(
         &mut self,
         bound: Duration,

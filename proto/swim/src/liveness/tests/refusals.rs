@@ -15,7 +15,8 @@ fn refused_port_is_declared_down_in_200_ms() {
     }
 }
 
-/// With an active view of four among 32 members, a random helper is rarely connected to the dead
+/// Detection is twice as fast once a second node is refused too. This must also hold with only four
+/// connections among 32 members, where a randomly chosen relay is rarely connected to the dead
 /// node.
 #[test]
 fn second_refusal_halves_the_detection_time() {
@@ -50,8 +51,8 @@ fn single_refusal_tolerates_a_short_stall() {
     }
 }
 
-/// A firewall may reject the hosts of one site only, so the response has to come through another
-/// site.
+/// A firewall can reject connections from one site only, so a live member's response must come
+/// through a relay at another site. The timeout must allow for that relay's round trip.
 #[test]
 fn distant_helpers_get_the_full_timeout() {
     let verdict = |helper_rtt| {
@@ -94,7 +95,8 @@ fn neighbours_send_heartbeats_out_of_phase() {
     }
 }
 
-/// With this round-trip time, two nodes cannot both be out of phase with each other.
+/// With a one-way delay of 213 ms, two nodes can never both get their heartbeats out of phase, so
+/// they keep shifting them. The rate limit must keep the extra traffic small.
 #[test]
 fn endless_phase_shifts_add_little_traffic() {
     let sent = |delay| {

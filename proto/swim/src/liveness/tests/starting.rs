@@ -12,7 +12,8 @@ fn member(number: u16) -> NodeId {
     NodeId(id)
 }
 
-/// The detector of member 0, with a log of the messages that it sent. They get no responses.
+/// The failure detector of member 0 running on its own, with a log of the messages that it sent. No
+/// simulated peer responds to them.
 struct SingleDetector {
     core: Liveness,
     now: Now,
@@ -48,7 +49,8 @@ impl SingleDetector {
         self.now.mono = end;
     }
 
-    /// Delivers a message from a member with the given boot number.
+    /// Delivers an empty message from member `number`. `boot` identifies the run of its agent, so a
+    /// new value simulates a restart.
     fn receive_from(&mut self, number: u16, boot: u64) {
         self.receive_message(number, boot, Message::Feed, Vec::new());
     }
@@ -177,8 +179,9 @@ fn remaining_unseen_members_are_queried_by_id() {
     assert_eq!(named, (200..MEMBERS).map(member).collect());
 }
 
-/// With 3,000 members, a down update sent to only eight peers dies out, and half of the nodes dial
-/// the dead agent.
+/// With 3,000 members, news of a failure that is sent to only eight peers stops spreading, and half
+/// of the nodes dial the dead agent to check. Large clusters therefore send it to all connected
+/// peers.
 #[test]
 fn large_cluster_sends_down_update_to_whole_view() {
     let fanouts = |members| {

@@ -1,4 +1,5 @@
-//! Tests of how a node handles down reports about a member outside its active view.
+//! Tests of how a node handles a peer's report that a member is down, when the node is not
+//! connected to that member.
 
 use super::*;
 
@@ -21,7 +22,8 @@ fn report(net: &mut Network, after: Duration, from: usize, about: usize, state: 
     net.handle_outputs(0, outputs);
 }
 
-/// If each helper recruited three helpers of its own, all of 300 nodes would dial a dead member.
+/// A node that only relays a probe must not start its own probing when refused. If each relay asked
+/// three more, all 300 nodes of a cluster would dial the dead member.
 #[test]
 fn refusal_triggers_probes_only_within_the_active_view() {
     let (mut net, other) = sparse_network();

@@ -24,7 +24,8 @@ fn rollover_survives_crash_and_reaches_offline_node() {
             node
         });
     }
-    // An open order keeps a rollover in its first phase.
+    // Hold an ACME order open. The account key rollover waits for open orders, so the node can be
+    // killed before it has contacted the CA.
     let order =
         site.front.fail_once(AcmeResource::Challenge, &host("open"), AcmeFault::HoldRequest);
     site.add_cert("open", json!({"nodes": ["pve-1"], "retry": 600}));

@@ -61,8 +61,8 @@ fn a_node_renews_alone_and_cannot_sign_for_foreign_names() {
     let spec = json!({"names": [bank], "nodes": ["pve-3"], "lifetime": 3600});
     agent.set("certs/pages", spec);
     agent.wait_cert_error("pages", CertState::Failing, "may not sign");
-    // An attacker who controls a node has the root key and can bypass this check. Clients still
-    // enforce the name constraints.
+    // Widen the permitted names, as an attacker with a node's copy of the CA key could. Clients
+    // must still reject the certificate, because of the name constraints in the root.
     agent.set("ca", json!({"permitted": [bank]}));
     agent.wait_valid("pages");
     let refusal = VerifiedClient::connect(lab.host(2), web_port(agent), bank, &root).unwrap_err();

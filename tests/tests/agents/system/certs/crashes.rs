@@ -9,7 +9,8 @@ use serde_json::json;
 
 use super::host;
 
-/// The ACME requests made between the steps `permitted` and `issued`.
+/// The ACME requests that a node makes for one order, from creating it to downloading the
+/// certificate.
 const CALLS: [AcmeResource; 5] = [
     AcmeResource::NewOrder,
     AcmeResource::Authorization,
@@ -18,7 +19,8 @@ const CALLS: [AcmeResource; 5] = [
     AcmeResource::Certificate,
 ];
 
-/// The nodes that are killed. The first node stays up to respond to the CA and the test.
+/// The nodes that the test certificates are assigned to, and that the test kills. The first node
+/// stays up to respond to the CA and the test.
 const NAMED: [&str; 2] = ["pve-2", "pve-3"];
 
 #[test]
@@ -72,7 +74,8 @@ fn kill_holders_around_each_request(site: &mut AcmeSite, orders_max: usize) {
 }
 
 fn kill_holder_waiting_for_permit(site: &mut AcmeSite) {
-    // An open order for one of its names keeps the second certificate queued.
+    // Hold open an order for one of the second certificate's names. That keeps the second
+    // certificate queued.
     let trap = site.front.fail_once(AcmeResource::NewOrder, &host("ahead"), AcmeFault::HoldRequest);
     site.add_cert("ahead", json!({"nodes": ["pve-1"]}));
     trap.wait_triggered();

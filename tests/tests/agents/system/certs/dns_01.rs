@@ -95,7 +95,7 @@ fn all_hook_styles_work_and_hung_hook_is_isolated(site: &AcmeSite) {
         "[dns.hangs]\nstyle = 'peerage'\nrun = ['sh', '-c', 'sleep 600']\ntimeout = 1\n".to_owned();
     let names = HOOKS.map(|(style, body)| {
         let name = style.replace(['.', '_'], "-");
-        // Only the second node has the hooks.
+        // Install the hook scripts on the second node only.
         let file = if style == "acme.sh" { "dns_lab.sh" } else { &name };
         let update = site.knot().shell_function();
         fs::write(

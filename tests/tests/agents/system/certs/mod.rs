@@ -1,7 +1,8 @@
-//! Certificates from a real CA, validated through real name servers and served by real web servers.
+//! Tests of certificates from a real CA, validated through real name servers and served by real web
+//! servers.
 //!
-//! A site takes seconds to build, so one test may run several scenarios on it. `PEERAGE_FULL=1`
-//! runs the long scenarios at full length.
+//! The test environment takes seconds to build, so one test can run several scenarios in it.
+//! `PEERAGE_FULL=1` runs the long scenarios at full length.
 
 mod accounts;
 mod authority;

@@ -18,14 +18,17 @@ const MANY: usize = 200;
 /// Timeout for ordering [`MANY`] certificates.
 const MANY_BOUND: Duration = Duration::from_secs(300);
 
-/// Number of buckets into which the window is divided to detect a spike.
+/// Number of equal time buckets into which the renewal window is divided, to check that the orders
+/// are spread evenly.
 const PARTS: u64 = 10;
 
-/// When the partition heals, the minority sees the majority before it receives the new certificate.
-/// It must not order in that interval.
+/// Nodes on the minority side of a partition leave a due renewal to the majority. They also must
+/// not order just after the partition heals, when they see the majority but do not have its new
+/// certificate yet.
 #[test]
 fn minority_leaves_renewal_to_majority_unless_forced() {
-    // Nodes poll the window at most a hundred times per certificate lifetime.
+    // Use a short certificate lifetime, so that nodes notice a new renewal window quickly. They
+    // poll it at most a hundred times per lifetime.
     let policy = PebbleConfig { validity_seconds: 240, ..PebbleConfig::default() };
     let manners = CaFeatures { window_retry_seconds: 1, ..CaFeatures::default() };
     let Some(mut site) =
@@ -85,7 +88,8 @@ fn minority_leaves_renewal_to_majority_unless_forced() {
 #[test]
 fn bulk_renewals_are_spread_over_window() {
     let Some(mut site) = AcmeSite::of(3) else { return };
-    // Retries are too slow to hide a failure within this test.
+    // Set long retry and takeover delays, so that a failed order cannot be hidden by a retry during
+    // the test.
     (0..MANY).for_each(|number| {
         site.add_cert(&format!("c{number}"), json!({"retry": 3600, "takeover": 120}))
     });
@@ -93,7 +97,8 @@ fn bulk_renewals_are_spread_over_window() {
 
     let length_ms = if is_full() { 120_000 } else { 30_000 };
     let window = move_window(&site, 8000, length_ms);
-    // Nodes poll the window every few hours and at startup, so restart them.
+    // Restart the nodes to make them fetch the new renewal window, which they otherwise poll only
+    // every few hours.
     site.fleet.iter_mut().for_each(Agent::kill);
     site.fleet.iter_mut().for_each(Agent::spawn);
     wait_until_all_valid(&site, 2 * MANY);

@@ -1,4 +1,5 @@
-//! A certificate counts as deployed when the port serves it.
+//! Tests that a certificate is reported as deployed only once the service's TLS port actually
+//! serves it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -84,7 +85,8 @@ fn failed_nginx_reload_is_reported_and_retried() {
     let seconds: f64 = line.unwrap().rsplit(' ').next().unwrap().parse().unwrap();
     assert_eq!(seconds as u64 * 1000, site.deployed_cert(0, "www-tls").until_ms);
 
-    // The port check detects a reload that succeeds but has no effect.
+    // Make the reload command succeed without doing anything. The agent must detect that the TLS
+    // port still serves the old certificate.
     site.allow("[command.nginx]\nrun = ['true']\n");
     agent.renew("www");
     agent.wait_cert_error("www", CertState::Undeployed, "127.0.0.1:443");

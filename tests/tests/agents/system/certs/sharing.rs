@@ -1,4 +1,5 @@
-//! Only the named nodes have the key of a shared certificate.
+//! Tests that the private key of a shared certificate reaches only the nodes that the certificate
+//! is assigned to.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -39,8 +40,8 @@ fn shared_key_is_limited_to_named_nodes_and_rotated() {
     assert_eq!(nodes_with_key(&site, "tls"), [false, true, true]);
 }
 
-/// Returns, for each node, whether any of its files contains the key deployed on the second node.
-/// Asserts that no log, backup or export does.
+/// Returns, for each node, whether any of its files contains the private key that is deployed on
+/// the second node. Also asserts that the key is in no log, backup or export.
 fn nodes_with_key(site: &AcmeSite, folder: &str) -> [bool; 3] {
     site.fleet.wait_converged();
     let file = site.file(1, folder).join("current/privkey.pem");

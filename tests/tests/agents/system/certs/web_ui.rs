@@ -18,8 +18,8 @@ fn web_ui_serves_and_orders_certificates() {
     order_from_ui_is_finished_by_another_node(&mut site);
 }
 
-/// A public CA's certificate must not be served for the node's other names, for which browsers
-/// would warn.
+/// The web UI must choose its certificate by the requested server name (SNI). Serving the public
+/// CA's certificate for the node's internal names would make browsers warn.
 fn sni_selects_matching_certificate(site: &AcmeSite) {
     let agent = &site.fleet[0];
     let ca = agent.cli(&["ca", "init", "--json"]).assert_exit(0).json();

@@ -44,7 +44,8 @@ pub(crate) const RENAMED: &str = "renamed";
 pub(crate) const OWN: &str = "hostile";
 const OWN_MAX: u64 = 3_000;
 
-/// Path prefix of changes signed by unadmitted keys. It is below [`OWN`], all of which is reverted.
+/// Path prefix of the changes signed by keys that are not members. It is below [`OWN`], so that the
+/// test's check for leftover attacker documents covers it too.
 const UNADMITTED_PREFIX: &str = "hostile/unadmitted";
 
 /// Maximum number of fake members.
@@ -58,7 +59,8 @@ const FRAMES_KEPT: usize = 64;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const STREAM_HOLD_TIME: Duration = Duration::from_secs(60);
 
-/// Percentage of pushes with a wrong GC watermark. The receiver defers their changes for a while.
+/// Percentage of pushes that carry a wrong GC watermark ID, which makes the receiver hold their
+/// changes back for a while.
 const WRONG_WATERMARK_PERCENT: u64 = 10;
 
 /// A sequence number that no writer reaches.
@@ -73,7 +75,8 @@ pub(crate) enum IntruderAttack {
     FloodsWithWhatIsKnown,
     /// Claims a huge version vector in a sync session, with invalid signatures.
     ClaimsToHaveSeen,
-    /// Supersedes all future writes of other nodes to a document.
+    /// Writes a change that claims to follow huge sequence numbers of all writers, in order to
+    /// supersede their future writes to the document.
     ClaimsTheFuture,
     /// Writes with the maximum timestamp.
     WritesInTheYear9999,
@@ -93,7 +96,7 @@ pub(crate) enum IntruderAttack {
     SaysThatOthersMoved,
     /// Sends oversized records and documents.
     WritesTooMuch,
-    /// Sends changes signed by unadmitted keys.
+    /// Sends changes signed by keys that were never admitted to the cluster.
     SendsUnadmittedChanges,
     /// Sends garbage on a stream of a random kind.
     Babbles,
@@ -105,7 +108,8 @@ pub(crate) enum IntruderAttack {
     FakesLeave,
     /// Declares other members down.
     CallsOthersDead,
-    /// Refuses all incoming connections with invalid evidence, until the next attack.
+    /// Refuses all incoming connections until the next attack, citing a forged removal as the
+    /// reason.
     RefusesDials,
     /// Publishes false metadata about itself and other nodes.
     SpoofsVitals,
@@ -180,7 +184,8 @@ impl Intruder {
         }
     }
 
-    /// Spends the member's allowance of unconfirmed removals on fake members. Returns their names.
+    /// Admits and removes fake members until this node has used up the removals that it can make
+    /// without a second member's confirmation. Returns their names.
     pub(crate) fn exhaust_removal_allowance(&mut self) -> Vec<String> {
         self.hostile.connect();
         self.pull_changes();
@@ -196,7 +201,8 @@ impl Intruder {
             let removal = roster.removal(me, now().wall_ms);
             changes.extend(self.write(&member_path(&id).to_string(), removal));
         }
-        // All of these changes must be accepted, so use valid frames.
+        // Build the frames directly, with the correct GC watermark, because the test needs the
+        // members to accept all of these changes.
         for changes in chunks(&changes) {
             let (relay, receipt, watermark) = (false, false, 0);
             self.push_frame(
@@ -405,7 +411,7 @@ impl Intruder {
         let actor = Actor { who: "root".into(), via: "socket".into() };
         let path = path.parse().expect("a path");
         let written = self.replica.write(&path, edit, actor, self.rng.next_u64(), now());
-        // Fails if a field to be unset no longer exists.
+        // Ignore a failed write, which happens if a field to be unset no longer exists.
         let (written, outputs) = written.ok()?;
         self.replica.committed(&outputs.commit);
         written.change
@@ -437,13 +443,15 @@ impl Intruder {
 
     fn frame(&mut self, changes: Vec<ByteBuf>) -> Bytes {
         let (relay, receipt) = (self.rng.chance(50), self.rng.chance(50));
-        // Before the first attack, every push must be accepted.
+        // Use a wrong watermark only once the random attacks have begun. The setup writes before
+        // that must be accepted.
         let is_wrong = !self.attack_counts.is_empty() && self.rng.chance(WRONG_WATERMARK_PERCENT);
         let watermark = if is_wrong { self.rng.next_u64() } else { 0 };
         PushFrame::Changes { changes, relay, receipt, floor: watermark }.encode().into()
     }
 
-    /// Returns a small unsigned change, attributed to a new writer of `node`.
+    /// Returns a small unsigned change for an attack to modify. It is attributed to `node`, under a
+    /// fresh writer ID.
     fn draft(&mut self, node: NodeId) -> Change {
         let mut change = loop {
             if let Some(written) = self.write_own() {
@@ -722,7 +730,7 @@ impl Intruder {
             RefusalCode::DuplicateIdentity,
         ];
         let code = *self.rng.pick(&codes).expect("there are codes");
-        // The evidence is a removal signed by the intruder itself.
+        // As evidence for the refusal, attach a removal that the intruder has signed itself.
         let other = self.random_peer();
         let removal = Roster::default().removal(self.me(), now().wall_ms);
         let mut change = self.draft(self.me());
@@ -731,8 +739,8 @@ impl Intruder {
         let evidence = vec![sign_change(&change, self.hostile.key())];
         let refusal = Refusal { evidence, ..Refusal::new(code, "you are not") };
         self.hostile.set_dial_policy(DialPolicy::Reject(refusal));
-        // Members that have the intruder in their active view redial it. With many fake members,
-        // there may be none.
+        // Disconnect, then wait for a member to redial and be refused. The wait is bounded, because
+        // with many fake members it is possible that no member redials.
         let (dialled, begun) = (self.hostile.dial_count(), Instant::now());
         self.hostile.mesh().disconnect_all(CloseCode::Dropped, "");
         while self.hostile.dial_count() == dialled && begun.elapsed() < RESPONSE_TIMEOUT {
@@ -782,7 +790,8 @@ impl Intruder {
     }
 }
 
-/// Returns a forged signed head for a change that does not exist.
+/// Returns a forged `SignedHead` (a writer's signed proof of its latest change) for a change that
+/// does not exist.
 fn forged_head(dot: Dot) -> SignedHead {
     #[derive(Serialize)]
     struct ForgedHead {

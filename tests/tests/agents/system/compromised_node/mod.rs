@@ -38,15 +38,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum growth of an agent's memory in bytes, excluding the settings and their history.
 const GROWTH_BYTES_MAX: f64 = 150e6;
 
-/// Bytes of memory per encoded byte of a small change: setting one number encodes to 315 bytes and
-/// takes 1.4 kB.
+/// Ratio of memory use to encoded size for a small change. For example, setting one number encodes
+/// to 315 bytes and takes 1.4 kB of memory.
 const MEMORY_PER_BYTE: f64 = 4.5;
 
 /// Timeout for convergence after the intruder is removed.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Strings that the intruder's audit log must contain. These attacks run first, since random
-/// selection might never pick them.
+/// Substrings that the audit log of the compromised node must contain. The attacks that produce
+/// them run first, since the random selection might never pick them.
 const TRACES: [&str; 4] = ["gave ", "made the invitation", "admitted guest", OWN];
 
 #[test]
@@ -77,7 +77,8 @@ fn compromised_node_is_contained_and_reverted() {
 
     let kept = Writers::write_during(&fleet, || {
         run_attacks(&mut intruder, &fleet, &mut verdicts, SimRng::new(seed.into()));
-        // With so many unreachable fake members, this node may appear isolated, hence `--force`.
+        // Use `--force`, because the attacker has added so many unreachable fake members that this
+        // node can consider itself isolated.
         fleet[0].cli(&["remove", &id, "--force"]).assert_exit(0);
         fleet.wait_for_state(compromised.name(), &["removed"], LATER);
     });
@@ -99,7 +100,8 @@ fn compromised_node_is_contained_and_reverted() {
     assert!(grown.iter().all(|(more, kept)| more - kept < GROWTH_BYTES_MAX / 1e6), "{grown:?}");
 
     assert_eq!(check_audit_log(&fleet[1], &id), Ok(()));
-    // A field whose previous value is no longer stored is left unchanged and reported.
+    // Revert all of the attacker's writes. If a field's previous value is no longer stored, the
+    // command leaves the field unchanged and reports it.
     let output = fleet[1].cli(&["settings", "revert", "--by", &id, "--since", "ever"]);
     println!("taken back: {:.500}", output.stderr);
     let is_named = |path: &String| output.stderr.contains(&format!("{path}: x stays"));
@@ -147,7 +149,8 @@ fn run_attacks(
                 intruder.attack(*rng.pick(&attacks).expect("PEERAGE_DEEDS names a known attack"));
                 thread::sleep(Duration::from_millis(rng.below(ATTACK_DELAY_MS_MAX)));
             }
-            // Removal must work even if the intruder refuses connections.
+            // In half of the runs, end with the attacker refusing connections. Removing it must
+            // work even then.
             if rng.chance(50) {
                 intruder.attack(IntruderAttack::RefusesDials);
             }

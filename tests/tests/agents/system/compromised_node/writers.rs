@@ -21,7 +21,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum duration of a write.
 const WRITE_WITHIN: Duration = Duration::from_secs(5);
 
-/// The acknowledged writes.
+/// A record of the background writes that the honest nodes have acknowledged.
 #[derive(Default)]
 pub(crate) struct Writers {
     /// The last value written to each document.

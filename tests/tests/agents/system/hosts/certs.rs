@@ -87,7 +87,7 @@ fn port_80_needs_allowlist_and_is_held_only_briefly() {
 
     write_allowlist(host, "[http-01]\n");
     host.shell(test);
-    // Port 80 in the state LISTEN (proc_net(5)).
+    // Look for a socket on port 80 (hex 0050) in the state LISTEN (0A). See proc_net(5).
     let listeners =
         || shell_output(host, "grep -hs ':0050 0*:0000 0A' /proc/net/tcp /proc/net/tcp6");
     until("the port is free again", LATER, listeners, String::is_empty);
@@ -112,7 +112,8 @@ fn a_dns_hook_reaches_the_network_from_the_sandbox() {
     );
     host.shell("peerage acme plugin add xx exec run=xx alias=example.org self-check-timeout=0 resolvers=127.0.0.1:53");
 
-    // The pre-flight fails, since there is no name server here.
+    // Only check that the hook ran. The plugin test itself fails, because there is no name server
+    // here.
     let added = || {
         shell_output(host, "peerage acme plugin test xx example.org; sed 's/^/hook: /' /run/added")
     };

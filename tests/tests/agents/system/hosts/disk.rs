@@ -11,13 +11,14 @@ use serde_json::{Value, json};
 
 use super::writer::wait_for_documents;
 
-/// Smallest journaling file system that holds an agent's data, in MB.
+/// Size of the test volume, in MB. It is the smallest journaling file system that holds an agent's
+/// data.
 const VOLUME_MEGABYTES: u64 = 16;
 
 /// Maximum number of writes before the full disk must have refused one.
 const WRITES_MAX: usize = 10_000;
 
-/// A value size, in bytes, that soon requires a new disk block.
+/// Size of each test value, in bytes. It is large enough that writes soon need a new disk block.
 const VALUE_BYTES: usize = 4096;
 
 #[test]
@@ -60,7 +61,8 @@ fn full_disk_refuses_writes_until_space_is_freed() {
     wait_for_documents(full, &acknowledged);
     assert_eq!(full.unit_property("MainPID"), agent, "it ran all the while");
 
-    // If the agent is restarted on a full disk, it must come up once space is freed, at the latest.
+    // Restart the agent while the disk is full. It is allowed to fail at first, but must come up
+    // once space is freed.
     fill_disk(&ballast);
     write_until_refused(full);
     full.run(&["systemctl", "restart", "peerage"]);

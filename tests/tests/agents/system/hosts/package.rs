@@ -101,8 +101,8 @@ fn remove_keeps_data_and_purge_leaves_only_user() {
     assert_eq!(second.cli(&["status", "--json"]).json()["node"]["id"], node, "who it was");
     assert_eq!(second.fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
 
-    // Purging must also delete Join Information in the configuration directory, since it is a
-    // secret.
+    // Create a join token file in the configuration directory. Purging must delete it too, since it
+    // is a secret.
     second.shell("touch /etc/peerage/join");
     second.run(&["dpkg", "--purge", "peerage"]).assert_exit(0);
     for gone in ["/var/lib/peerage", "/etc/peerage", "/run/peerage", "/usr/bin/peerage"] {

@@ -10,10 +10,11 @@ use serde_json::{Value, json};
 
 use super::writer::{Writer, wait_for_documents};
 
-/// Maximum duration of a stall that still counts as one second.
+/// Maximum actual duration of an intended one-second stall. A stall that took longer is repeated.
 const STALL_MAX: Duration = Duration::from_millis(1_100);
 
-/// A pause that exceeds every failure detector timeout, but must not trigger the watchdog.
+/// Duration of a long pause of a host. It exceeds every failure detector timeout, but is shorter
+/// than the systemd watchdog timeout.
 const PAUSE: Duration = Duration::from_secs(30);
 
 /// Volume size in MB, enough for several seconds of writes.

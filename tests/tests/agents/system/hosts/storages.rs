@@ -61,7 +61,7 @@ fn killed_helper_resumes_mount_and_unmount() {
     wait_for_status(host, "win", APPLIED);
     assert_eq!(host.shell("grep -rl hunter2 /etc /srv/asked | xargs stat -c '%U %a'"), "root 600");
 
-    // The mount is busy, so it cannot be removed.
+    // Keep a file open on the mount, so that unmounting it fails.
     host.shell(
         "systemd-run --unit=user --property=Type=exec sh -c 'exec sleep 600 >/mnt/win/file'",
     );

@@ -24,8 +24,8 @@ fn hung_or_crashed_agent_restarts_with_its_data() {
         (Signal::STOP, "Watchdog timeout"),
         (Signal::KILL, "status=9/KILL"),
         (Signal::ABORT, "status=6/ABRT"),
-        // Only `systemctl stop` stops the unit, so systemd also restarts the agent after these
-        // signals.
+        // The agent exits cleanly on these signals, but systemd must still restart it. Only
+        // `systemctl stop` stops the unit.
         (Signal::TERM, "Scheduled restart job"),
         (Signal::QUIT, "Scheduled restart job"),
     ] {

@@ -67,7 +67,7 @@ impl Dialog {
         Self { command, input, shown }
     }
 
-    /// Waits until the output contains `words`, and returns all output.
+    /// Waits until the output contains the given prompt, and returns all output.
     #[track_caller]
     fn expect_prompt(&self, words: &str) -> String {
         let shown = || self.shown.lock().unwrap().clone();

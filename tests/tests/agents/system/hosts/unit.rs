@@ -67,7 +67,7 @@ fn sandbox_confines_compromised_agent() {
     host.install();
     fs::write(host.path("/usr/local/lib/intruder.pl"), INTRUDER).unwrap();
 
-    // The script replaces the agent in its unit, with all restrictions.
+    // Run the script in place of the agent in its systemd unit, so that the same sandbox applies.
     let sandboxed = run_in_agent_unit(host, "/usr/bin/perl /usr/local/lib/intruder.pl");
     let mut allowed: Vec<_> = sandboxed.lines().filter_map(|l| l.strip_suffix(": done")).collect();
     allowed.sort_unstable();
